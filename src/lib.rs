@@ -34,6 +34,7 @@
 //! |---|---|
 //! | `client` | the client above |
 //! | `node` | the module `node`: replicates your own state machine, in your process |
+//! | `api` | the port for clients: gRPC, REST, and the protocols of etcd and Kahuna |
 //! | `cli` | the command `kapu` |
 //!
 //! All of them are on by default. A program that only takes locks needs less:
@@ -99,7 +100,7 @@ pub mod node;
 #[doc(hidden)]
 pub mod partition;
 
-#[cfg(feature = "node")]
+#[cfg(feature = "api")]
 #[doc(hidden)]
 pub mod api;
 #[cfg(feature = "cli")]
@@ -120,3 +121,8 @@ pub use types::{FencingToken, Full, Info, InvalidInput, Owner, Resource};
 #[cfg(doctest)]
 #[doc = include_str!("../CLIENTS.md")]
 pub struct ClientsPage;
+
+/// And the example in this one.
+#[cfg(doctest)]
+#[doc = include_str!("../COMPATIBILITY.md")]
+pub struct CompatibilityPage;

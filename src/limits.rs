@@ -14,6 +14,9 @@ pub const OWNER_BYTES_MAX: usize = 256;
 pub const INFO_BYTES_MAX: usize = 4 * 1024;
 /// The maximum number of holders of one lock. If it is reached, further ones wait in its line.
 pub const PERMITS_MAX: u32 = 1024;
+/// The number of holds and waiters of a session from which the leader refuses more, because one renewal changes all of
+/// them. Requests that are not applied yet do not count.
+pub const SESSION_LOCKS_MAX: usize = 4 * 1024;
 /// The minimum lock lease, in milliseconds.
 pub const TTL_MS_MIN: u64 = 1;
 /// The maximum lock lease, in milliseconds: 24 hours.
@@ -220,6 +223,23 @@ pub const PIPELINE_REQUESTS_MAX: usize = 4 * 1024;
 pub const PIPELINE_WAITERS_MAX: usize = 16 * 1024;
 /// The maximum number of forced releases that a client has not read in one pipeline. It is not told of further ones.
 pub const PIPELINE_NOTICES_MAX: usize = 256;
+/// The maximum number of requests in progress that a node may forward: all except those in pipelines without `forward`.
+/// Above it, they are refused as overloaded.
+pub const FORWARDED_REQUESTS_MAX: usize = 64 * 1024;
+/// The maximum number of places in lines that a node keeps for clients of REST and etcd, including those that it has
+/// yet to give up. Above it, requests that wait are refused as overloaded. It leaves room for the requests that free
+/// the locks.
+pub const PLACES_KEPT_MAX: usize = FORWARDED_REQUESTS_MAX / 4;
+/// The maximum number of requests in progress in one stream of Kahuna or etcd. At the limit, the stream is not read.
+pub const STREAM_REQUESTS_MAX: usize = 256;
+/// The maximum size of the body of a REST request, in bytes. JSON needs up to six bytes for each byte of a text.
+pub const BODY_BYTES_MAX: usize = 6 * REQUEST_BYTES_MAX;
+/// The maximum time in which the body of a REST request must arrive.
+pub const BODY_TIME_MAX: Duration = Duration::from_secs(10);
+/// The maximum number of items in one page of a list over REST.
+pub const PAGE_ITEMS_MAX: usize = 1000;
+/// The maximum number of leases, or of keys of a lease, in a reply to a client of etcd. Above it, the call fails.
+pub const ETCD_LIST_ITEMS_MAX: usize = 64 * 1024;
 
 /// The maximum number of endpoints that a client knows, configured and learned ones together, and of its connections.
 pub const CLIENT_ENDPOINTS_MAX: usize = 32;
@@ -265,11 +285,12 @@ pub const PEER_QUEUE_MESSAGES_MAX: usize = 8 * 1024;
 pub const PEER_QUEUE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The maximum number of client connections of a node.
 pub const CLIENT_CONNECTIONS_MAX: usize = 64 * 1024;
-/// The maximum number of peer connections of a node: one for each peer, and broken ones that are not detected yet.
+/// The maximum number of peer connections of a node: two for each peer (frames, and forwarded requests), and broken
+/// ones that are not detected yet.
 pub const PEER_CONNECTIONS_MAX: usize = 64;
 /// The file descriptors that are reserved for peer connections, files, listeners and the runtime.
 pub const DESCRIPTORS_RESERVED: usize = 2 * PEER_CONNECTIONS_MAX;
-/// The maximum time in which a new connection must start HTTP/2, in milliseconds. After that it is closed.
+/// The maximum time in which a new connection must start HTTP, in milliseconds. After that it is closed.
 pub const CONNECTION_START_MS: u64 = 5000;
 /// The maximum number of open streams and unary calls of one client connection. Above it they wait at the client.
 pub const CONNECTION_STREAMS_MAX: u32 = 1024;
@@ -333,7 +354,7 @@ const _: () = {
     assert!(HELD_LOCK_COST_BYTES <= WAITER_COST_BYTES);
     // After a change of leader, all waiters of a client repeat their requests at once.
     assert!(PIPELINE_WAITERS_MAX * 2 <= PENDING_REQUESTS_MAX);
-    assert!(PEER_CONNECTIONS_MAX > NODES_MAX * 2);
+    assert!(PEER_CONNECTIONS_MAX > NODES_MAX * 4);
     assert!(RESOURCE_BYTES_MAX + OWNER_BYTES_MAX + INFO_BYTES_MAX + 256 <= REQUEST_BYTES_MAX);
     assert!(REQUEST_BYTES_MAX <= COMMAND_BYTES_MAX);
     // The smallest request has more than 12 bytes on the wire.

@@ -3,12 +3,17 @@
 //! Each kind of number has its own type, so that a term cannot be confused with an index. This module does no I/O,
 //! reads no clock and uses no random numbers.
 
+mod checks;
+mod session;
+
 use std::borrow::Borrow;
 use std::fmt;
 
 use std::sync::Arc;
 
 use crate::limits;
+pub use checks::{check_lock_delay, check_permits, check_prefix, check_ttl};
+pub use session::SESSION_PREFIX;
 
 /// Declares a type for a number: ordered, hashable, and displayed as the plain number.
 macro_rules! number {
@@ -312,6 +317,9 @@ pub enum Full {
         "cannot wait for this lock: it has reached the limit of {0} waiters; wait with fewer clients, or raise --lock-waiters-max on every node"
     )]
     Line(u64),
+    /// The limit of holds and waiters for one session.
+    #[error("this session or lease has reached the limit of {0} locks; release some of them, or use another one")]
+    Session(u64),
     /// The limit of watchers for one partition.
     #[error(
         "cannot watch these locks: {0} clients watch their partition already; wait, or raise --watchers-max on every node"
@@ -339,12 +347,15 @@ impl Resource {
     }
 
     /// The partition of this name in a cluster with `partitions` partitions: xxh3-64 of the name's bytes, modulo the
-    /// number of partitions.
+    /// number of partitions. The name of a session contains its partition instead: see [`SESSION_PREFIX`].
     ///
     /// This is part of the wire protocol, because clients use it to find the leader.
     #[must_use]
     pub fn partition(&self, partitions: u32) -> PartitionId {
-        PartitionId::of_key(self.0.as_bytes(), partitions)
+        match self.named_partition() {
+            Some(number) => PartitionId(number % partitions),
+            None => PartitionId::of_key(self.0.as_bytes(), partitions),
+        }
     }
 }
 
@@ -426,52 +437,6 @@ impl fmt::Display for Info {
 impl fmt::Debug for Info {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Info({:?})", self.as_str())
-    }
-}
-
-/// Validates a number of permits. Zero means one.
-///
-/// # Errors
-/// [`InvalidInput::ManyPermits`] if it is too high.
-pub const fn check_permits(permits: u32) -> Result<Permits, InvalidInput> {
-    match permits {
-        0 => Ok(Permits::EXCLUSIVE),
-        1..=limits::PERMITS_MAX => Ok(Permits(permits)),
-        _ => Err(InvalidInput::ManyPermits(permits)),
-    }
-}
-
-/// Validates a ttl in milliseconds.
-///
-/// # Errors
-/// [`InvalidInput::BadTtl`] if it is zero or too long.
-pub fn check_ttl(ttl_ms: u64) -> Result<u64, InvalidInput> {
-    if (limits::TTL_MS_MIN..=limits::TTL_MS_MAX).contains(&ttl_ms) {
-        Ok(ttl_ms)
-    } else {
-        Err(InvalidInput::BadTtl(ttl_ms))
-    }
-}
-
-/// Validates the beginning of a name, which may be empty.
-///
-/// # Errors
-/// [`InvalidInput::LongResource`] if it is too long.
-pub fn check_prefix(prefix: &str) -> Result<String, InvalidInput> {
-    match prefix.len() {
-        bytes if bytes > limits::RESOURCE_BYTES_MAX => Err(InvalidInput::LongResource(bytes)),
-        _ => Ok(prefix.to_owned()),
-    }
-}
-
-/// Validates the time for which a lock stays closed after a loss, in milliseconds.
-///
-/// # Errors
-/// [`InvalidInput::LongDelay`] if it is too long.
-pub const fn check_lock_delay(delay_ms: u32) -> Result<u32, InvalidInput> {
-    match delay_ms {
-        0..=limits::LOCK_DELAY_MS_MAX => Ok(delay_ms),
-        _ => Err(InvalidInput::LongDelay(delay_ms)),
     }
 }
 

@@ -16,8 +16,12 @@ mod dev;
 mod disk_full;
 #[path = "cluster/election.rs"]
 mod election;
+#[path = "cluster/etcd.rs"]
+mod etcd;
 #[path = "cluster/failover.rs"]
 mod failover;
+#[path = "cluster/forwarding.rs"]
+mod forwarding;
 #[path = "cluster/full.rs"]
 mod full;
 #[path = "cluster/garbage.rs"]

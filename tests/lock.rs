@@ -57,6 +57,10 @@ scripts! {
     a_table_that_replaces_another_waits_and_skips_tokens
     a_waiter_that_disappears_holds_the_lock_only_for_the_rest_of_its_lease
     a_waiter_that_leaves_or_repeats_its_request
+    a_session_renews_and_ends_its_holds_and_places
+    a_session_that_asks_again_keeps_its_place_and_its_hold
+    a_waiter_leaves_but_a_holder_does_not
+    a_holder_replaces_its_information
     a_zero_ttl_ends_at_once
     an_idle_lock_is_held_for_its_whole_lease
     an_unlock_by_another_owner_is_refused
@@ -102,7 +106,7 @@ impl goldenscript::Runner for Script {
             self.now = now;
         }
         let answer = match line.name.as_str() {
-            "try_lock" | "lock" | "extend" | "unlock" => self.apply(&line.name, &mut args),
+            "try_lock" | "lock" | "extend" | "unlock" | "leave" | "set_info" => self.apply(&line.name, &mut args),
             "get" => self.get(&mut args),
             "list" => self.list(&mut args),
             "force_release" => self.force_release(&mut args),
@@ -128,6 +132,7 @@ impl Script {
     /// `extend NAME OWNER TTL`, `unlock NAME OWNER`, the last two with `[token=N]` or `[acquisition=N]`, `extend` with
     /// `[final=true]`: applies a command at the current log time. Prints its outcome, and those of earlier commands
     /// that have waited.
+    /// Also `leave NAME OWNER [acquisition=N]` and `set_info NAME OWNER TEXT token=N`.
     fn apply(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Answer {
         let resource = Resource::new(positional(args)?)?;
         let owner = Owner::new(positional(args)?.as_bytes())?;
@@ -143,6 +148,17 @@ impl Script {
                 resource,
                 owner: owner.clone(),
                 hold,
+            },
+            "leave" => Command::Leave {
+                resource,
+                owner: owner.clone(),
+                acquisition: acquisition.unwrap_or_default(),
+            },
+            "set_info" => Command::SetInfo {
+                resource,
+                owner: owner.clone(),
+                fencing_token: token.unwrap_or_default(),
+                info: Info::new(positional(args)?)?,
             },
             "extend" => Command::Extend {
                 resource,

@@ -3,21 +3,32 @@
 //! The generated code is checked in, so a build of kapu needs neither a compiler for protobuf nor the crates that this
 //! program uses. This package does not depend on kapu: it also works while kapu does not compile.
 
+#![expect(clippy::disallowed_methods, reason = "this is a tool for developers")]
+
 use std::error::Error;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-const FILES: [&str; 5] = [
-    "kapu/v1/lock.proto",
-    "kapu/v1/cluster.proto",
-    "kapu/v1/raft.proto",
-    "kapu/v1/log.proto",
-    "kapu/v1/map.proto",
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
+const PUBLIC: [&str; 2] = ["kapu/v1/lock.proto", "kapu/v1/cluster.proto"];
+const INTERNAL: [&str; 3] = ["kapu/v1/raft.proto", "kapu/v1/log.proto", "kapu/v1/map.proto"];
+/// The protocols of other products. kapu needs only their servers.
+const FOREIGN: [&str; 4] = [
+    "kahuna/locker.proto",
+    "etcd/lease.proto",
+    "etcd/lock.proto",
+    "etcd/election.proto",
 ];
+const ETCD_PACKAGES: [&str; 4] = ["mvccpb", "etcdserverpb", "v3lockpb", "v3electionpb"];
 
-#[expect(clippy::disallowed_methods, reason = "this is a tool for developers")]
-fn main() -> Result<(), Box<dyn Error>> {
-    fs::write(generated(), generate()?)?;
+/// These are rarely present, and would make each reply three times as large.
+const BOXED: [&str; 3] = ["kept_alive", "listed", "watched"];
+
+fn main() -> Result<()> {
+    for (path, content) in generate()? {
+        fs::write(proto().join(path), content)?;
+    }
     Ok(())
 }
 
@@ -27,32 +38,47 @@ fn proto() -> &'static Path {
     own.parent().expect("this package is in the folder proto")
 }
 
-/// The file with the generated code.
-fn generated() -> PathBuf {
-    proto().join("kapu/v1/generated.rs")
-}
-
-/// These are rarely present, and would make each reply three times as large.
-const BOXED: [&str; 3] = ["kept_alive", "listed", "watched"];
-
-/// The code of all messages and services.
-fn generate() -> Result<String, Box<dyn Error>> {
-    let descriptors = protox::compile(FILES, [proto()])?;
+/// The paths and the contents of all generated files.
+fn generate() -> Result<[(&'static str, Vec<u8>); 4]> {
     let folder = tempfile::tempdir()?;
-    let builder = tonic_prost_build::configure().bytes(".").out_dir(folder.path());
-    let builder = BOXED.into_iter().fold(builder, |builder, field| {
+    let builder = || tonic_prost_build::configure().bytes(".").out_dir(folder.path());
+    let own = BOXED.into_iter().fold(builder(), |builder, field| {
         builder.boxed(format!(".kapu.v1.LockReply.{field}"))
     });
-    builder.compile_fds(descriptors)?;
-    Ok(fs::read_to_string(folder.path().join("kapu.v1.rs"))?)
+    own.compile_fds(protox::compile(PUBLIC.iter().chain(&INTERNAL), [proto()])?)?;
+    builder()
+        .build_client(false)
+        .compile_fds(protox::compile(FOREIGN, [proto()])?)?;
+    let code = |package: &str| fs::read_to_string(folder.path().join(format!("{package}.rs")));
+    let mut etcd = String::new();
+    for package in ETCD_PACKAGES {
+        etcd += &format!("pub mod {package} {{\n{}}}\n", code(package)?);
+    }
+    Ok([
+        ("kapu/v1/generated.rs", code("kapu.v1")?.into()),
+        ("kahuna/generated.rs", code("_")?.into()),
+        ("etcd/generated.rs", etcd.into()),
+        ("generated.binpb", descriptors()?),
+    ])
+}
+
+/// The description of the services for clients, for gRPC reflection.
+fn descriptors() -> Result<Vec<u8>> {
+    let mut compiler = protox::Compiler::new([proto()])?;
+    compiler
+        .include_imports(true)
+        .open_files(PUBLIC.iter().chain(&FOREIGN))?;
+    Ok(compiler.encode_file_descriptor_set())
 }
 
 #[test]
-fn the_generated_code_is_up_to_date() -> Result<(), Box<dyn Error>> {
-    let is_current = fs::read_to_string(generated())? == generate()?;
-    assert!(
-        is_current,
-        "the protobuf files have changed; run `cargo run -p kapu-proto-generator`"
-    );
+fn the_generated_code_is_up_to_date() -> Result<()> {
+    for (path, content) in generate()? {
+        let is_current = fs::read(proto().join(path))? == content;
+        assert!(
+            is_current,
+            "{path} is outdated; run `cargo run -p kapu-proto-generator`"
+        );
+    }
     Ok(())
 }

@@ -18,9 +18,9 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
-use kapu::clock::BoxFuture;
+use kapu::clock::{BoxFuture, Clock};
 use kapu::config::{ELECTION_TICKS, HEARTBEAT_TICKS, Keeping, NodeConfig};
-use kapu::env::Env;
+use kapu::env::{Env, Spawn};
 use kapu::node::NodeHandle;
 use kapu::status::NodeStatus;
 use kapu::types::{ClusterId, NodeId};
@@ -68,7 +68,21 @@ const KEEPING_SHORT: Keeping = Keeping {
 const STOP_MAX: Duration = Duration::from_secs(5);
 
 /// Serves the clients of one node on a port until the node ends.
-pub type Serve = Arc<dyn Fn(NodeHandle, Port) -> BoxFuture<'static, ()> + Send + Sync>;
+pub type Serve = Arc<dyn Fn(Started) -> BoxFuture<'static, ()> + Send + Sync>;
+
+/// A process that serves clients, and what it needs for that.
+pub struct Started {
+    /// The node.
+    pub node: NodeHandle,
+    /// The port for clients.
+    pub clients: Port,
+    /// The port for the requests that it forwards to other nodes.
+    pub peers: Port,
+    /// The clock of its machine.
+    pub clock: Arc<dyn Clock>,
+    /// Starts its tasks.
+    pub spawn: Arc<dyn Spawn>,
+}
 
 /// All machines. Cheap to clone.
 #[derive(Clone)]

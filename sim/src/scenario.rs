@@ -19,6 +19,7 @@ use crate::trace::Trace;
 use crate::workload::{Activity, Setting, Workload};
 use crate::world::clock::SimClock;
 use crate::world::links::Links;
+use crate::world::network::{CLIENT_PORT, node_address};
 use crate::world::spawn::SimSpawn;
 use crate::world::{true_ns, true_sleep, true_time};
 
@@ -54,7 +55,7 @@ pub async fn play(plan: Plan, trace: Trace) -> RunResult {
         &links,
         &trace,
         &spawn,
-        Arc::new(|handle, port| Box::pin(front::serve(handle, port))),
+        Arc::new(|started| Box::pin(front::serve(started))),
     );
     cluster.found().await;
     wait_until(START_MAX, || all_have_leaders(&cluster, options)).await;
@@ -128,6 +129,11 @@ async fn recover(cluster: &Cluster, options: &Options, workload: &Workload) -> (
     let final_check_ns = may_look.then(true_ns);
     if final_check_ns.is_some() {
         unanswered = workload.final_check().await;
+        let endpoints: Vec<_> = cluster
+            .healthy()
+            .map(|node| node_address(node, CLIENT_PORT).to_string())
+            .collect();
+        unanswered.extend(workload.check_forwarding(&endpoints, cluster.transfer(0)).await);
         unanswered.extend(workload.check_after(change_leaders(cluster, options)).await);
         wait_until(timeout, || all_back() && cluster.all_applied()).await;
     }

@@ -101,6 +101,19 @@ impl Administrator {
         join_all(self.endpoints.iter().map(request)).await
     }
 
+    /// Requests the status of `node` through the first endpoint, with one attempt.
+    pub async fn status_of(&self, node: NodeId) -> Option<NodeStatus> {
+        let (request, timeout) = (AdminRequest::Status(node), self.timeout.min(STATUS_TIMEOUT_MAX));
+        match self
+            .caller
+            .administer(&self.endpoints[0], self.cluster, request, timeout)
+            .await
+        {
+            Ok(AdminReply::Status(status)) => Some(*status),
+            _ => None,
+        }
+    }
+
     /// Adds a node to the cluster, with the node id `id` or with one that the cluster assigns. A node with the same
     /// disk gets the same id again, so this call may be repeated.
     ///

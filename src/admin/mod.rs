@@ -7,9 +7,10 @@ mod administrator;
 pub use administrator::{AdminCaller, Administrator};
 
 use crate::map::MapNode;
+use crate::status::NodeStatus;
 use crate::types::{ClusterId, NodeId, PartitionId};
 
-/// A request that only the leader of a partition can execute. All requests are idempotent.
+/// A request that only one node can execute, usually the leader of a partition. All requests are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminRequest {
     /// Adds a node to the cluster. Executed by the leader of the system partition.
@@ -23,6 +24,8 @@ pub enum AdminRequest {
     Remove(NodeId, RemovalStep),
     /// Transfers the leadership of a partition to this voter, or to the best one.
     TransferLeader(PartitionId, Option<NodeId>),
+    /// Returns the status of a node, for an operator who reaches only other nodes. Executed by that node.
+    Status(NodeId),
 }
 
 /// The steps of a removal, in order. All except the first are executed by the leader of the system partition.
@@ -55,6 +58,8 @@ pub enum AdminReply {
     Admitted(Admission),
     /// The leadership is being transferred to this node.
     HandingOverTo(NodeId),
+    /// The status of the node.
+    Status(Box<NodeStatus>),
 }
 
 /// The information about the cluster that a new node needs before it starts.

@@ -2,42 +2,49 @@
 //!
 //! All pipelines of the node get the notice, because the node does not know which client has the hold. That is cheap
 //! enough, because it rarely happens. A holder renews its lease at the leader, which also executes the forced release.
-//! So it usually has a pipeline to this node; if not, or if it reads too slowly, it finds out with its next renewal.
+//! So it usually has a pipeline to this node, or to one that forwards to this node and repeats the notice. If not, or
+//! if it reads too slowly, it finds out with its next renewal.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use super::Backend;
+use crate::client::OnForcedRelease;
+use crate::error::RequestError;
 use crate::limits;
-use crate::lock::{Command, ForcedRelease, Outcome, Request};
-use crate::service::OutcomeCallback;
+use crate::lock::{ForcedRelease, Outcome};
 use crate::wire::{encode_forced_release, pb};
 
 /// The notices for one pipeline.
 pub(super) type Notices = mpsc::Receiver<Notice>;
 type Notice = Arc<pb::PipelineReply>;
 
+/// The port that a pipeline is connected to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Port {
+    Clients,
+    Peers,
+}
+
 /// The open pipelines of a node.
 #[derive(Default)]
-pub(super) struct Pipelines(Mutex<State>);
+pub struct Pipelines(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    open: BTreeMap<u64, mpsc::Sender<Notice>>,
+    open: BTreeMap<u64, (Port, mpsc::Sender<Notice>)>,
     last: u64,
 }
 
 impl Pipelines {
     /// Adds a pipeline. Returns the number for [`Pipelines::remove`], and its notices.
-    pub fn add(&self) -> (u64, Notices) {
+    pub fn add(&self, port: Port) -> (u64, Notices) {
         let (sender, notices) = mpsc::channel(limits::PIPELINE_NOTICES_MAX);
         let mut state = self.lock();
         state.last += 1;
         let number = state.last;
-        state.open.insert(number, sender);
+        state.open.insert(number, (port, sender));
         (number, notices)
     }
 
@@ -45,10 +52,23 @@ impl Pipelines {
         self.lock().open.remove(&number);
     }
 
-    fn tell(&self, notice: &Notice) {
-        for pipeline in self.lock().open.values() {
+    /// Tells all clients, if the hold does not exist any more. An earlier attempt may have ended it, and its leader may
+    /// have failed before the notice.
+    pub fn notify_if_gone(&self, release: &ForcedRelease, result: &Result<Outcome, RequestError>) {
+        let is_gone = matches!(
+            result,
+            Ok(Outcome::Unlocked | Outcome::LockDoesNotExist | Outcome::InvalidOwner)
+        );
+        if is_gone {
+            self.notify(release, &[Port::Clients, Port::Peers]);
+        }
+    }
+
+    fn notify(&self, release: &ForcedRelease, ports: &[Port]) {
+        let notice = Arc::new(encode_forced_release(release));
+        for (_, pipeline) in self.lock().open.values().filter(|(port, _)| ports.contains(port)) {
             // The send fails if the client has gone, or if it has not read the last ones.
-            let _ = pipeline.try_send(Arc::clone(notice));
+            let _ = pipeline.try_send(Arc::clone(&notice));
         }
     }
 
@@ -57,41 +77,11 @@ impl Pipelines {
     }
 }
 
-/// Passes a request on, and tells all clients if it is a forced release.
-pub(super) fn submit(
-    backend: &dyn Backend,
-    pipelines: &Arc<Pipelines>,
-    request: Request,
-    timeout: Duration,
-    reply: OutcomeCallback,
-) {
-    let Request::Command(Command::ForceRelease {
-        resource,
-        fencing_token,
-        ..
-    }) = &request
-    else {
-        return backend.submit(request, timeout, reply);
-    };
-    let release = ForcedRelease {
-        cluster: backend.status().cluster_id,
-        resource: resource.clone(),
-        fencing_token: *fencing_token,
-    };
-    let pipelines = Arc::clone(pipelines);
-    let tell = move |result| {
-        // If there is no such hold any more, an earlier attempt may have ended it, and its leader may have failed
-        // before the notice.
-        let is_gone = matches!(
-            result,
-            Ok(Outcome::Unlocked | Outcome::LockDoesNotExist | Outcome::InvalidOwner)
-        );
-        if is_gone {
-            pipelines.tell(&Arc::new(encode_forced_release(&release)));
-        }
-        reply(result);
-    };
-    backend.submit(request, timeout, Box::new(tell));
+/// Repeats the notice of another node. Peers do not get it, because they would send it back.
+impl OnForcedRelease for Pipelines {
+    fn forced(&self, release: &ForcedRelease) {
+        self.notify(release, &[Port::Clients]);
+    }
 }
 
 #[cfg(test)]
@@ -103,18 +93,20 @@ mod tests {
     #[test]
     fn a_client_that_does_not_read_misses_notices() {
         let pipelines = Pipelines::default();
-        let (number, mut notices) = pipelines.add();
-        let notice = Arc::new(encode_forced_release(&ForcedRelease {
+        let (number, mut notices) = pipelines.add(Port::Clients);
+        let (_, of_peer) = pipelines.add(Port::Peers);
+        let release = ForcedRelease {
             cluster: ClusterId(5),
             resource: Resource::new("a").unwrap(),
             fencing_token: FencingToken(1),
-        }));
+        };
         for _ in 0..=limits::PIPELINE_NOTICES_MAX {
-            pipelines.tell(&notice);
+            pipelines.forced(&release);
         }
         assert_eq!(notices.len(), limits::PIPELINE_NOTICES_MAX);
-        assert_eq!(notices.try_recv().unwrap(), notice);
-        pipelines.tell(&notice);
+        assert_eq!(*notices.try_recv().unwrap(), encode_forced_release(&release));
+        assert!(of_peer.is_empty(), "a notice of a peer does not go back");
+        pipelines.forced(&release);
         assert_eq!(notices.len(), limits::PIPELINE_NOTICES_MAX);
         pipelines.remove(number);
         assert!(notices.is_closed());

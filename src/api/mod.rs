@@ -1,153 +1,162 @@
-//! The public gRPC service of a node.
+//! The port for clients: HTTP/1.1 and HTTP/2, with one module for each protocol.
 //!
-//! It decodes and validates requests, passes them to the node, and encodes the outcomes. Its only state are the open
-//! streams, and it starts no task for a request. REST, TLS and authentication do not exist yet.
+//! ```text
+//!  grpc  kahuna  rest  etcd       decode a call, and encode its result
+//!    │      │     │ └────┴─▶ client::proxy      calls that need several requests
+//!    ▼      ▼     ▼                │
+//!    Entrance ──▶ Backend ◀────────┘            one `Request`, one `Outcome`
+//! ```
+//!
+//! No protocol has rules for locks, or state besides its open calls. TLS and authentication do not exist yet.
 
-mod cluster;
-mod failure;
+mod backend;
+mod entrance;
+mod etcd;
 mod forced;
-mod lock;
-mod pipeline;
+mod grpc;
+mod health;
+mod kahuna;
+mod rest;
 #[cfg(test)]
 mod tests;
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use crate::admin::{AdminReply, AdminRequest};
-use crate::clock::BoxFuture;
-use crate::env::NetworkError;
-use crate::error::{AdminError, RequestError};
-use crate::limits;
-use crate::lock::Request as LockRequest;
-use crate::server::{self, Bounds};
-use crate::service::{LockHandle, OutcomeCallback};
-use crate::status::NodeStatus;
-use crate::types::ClusterId;
-use crate::wire::pb;
-use cluster::ClusterApi;
-use lock::LockApi;
-use pb::cluster_service_server::{ClusterServiceServer, SERVICE_NAME as CLUSTER_SERVICE};
-use pb::lock_service_server::LockServiceServer;
+use axum::response::{IntoResponse, Response};
+use http::header::CONTENT_TYPE;
+use tokio::net::TcpListener;
 use tokio::sync::watch;
+use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
+use tonic::service::Routes;
 use tonic::transport::Server;
+
+use crate::client::{Caller, GrpcCaller};
+use crate::clock::{BoxFuture, SystemClock};
+use crate::env::{NetworkError, Spawn};
+use crate::limits;
+use crate::network::{ForwardedRequests, GrpcNetwork};
+use crate::server::{self, Bounds};
+use crate::service::{Forwarder, LockHandle};
+use backend::Backend;
+use entrance::Entrance;
+use forced::{Pipelines, Port};
 
 /// A client is disconnected if it does not reply to a keep-alive ping: sent after this time, with the same timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
-/// Processes requests: a node, or a test double.
-pub trait Backend: Send + Sync + 'static {
-    /// Passes a request on, for a client that waits for `timeout` from now. Never blocks. `reply` is called exactly
-    /// once, on any thread, possibly before this returns.
-    fn submit(&self, request: LockRequest, timeout: Duration, reply: OutcomeCallback);
-    /// Checks that the node accepts requests for this cluster.
+/// The settings of the port for clients.
+pub struct Options {
+    /// Whether gRPC reflection describes the services.
+    pub reflection: bool,
+    /// Starts the tasks that clean up after clients.
+    pub spawn: Arc<dyn Spawn>,
+    /// The seed for the ids of leases. It must differ between all processes.
+    pub seed: u64,
+}
+
+/// The bound port for clients.
+pub struct Listener {
+    address: SocketAddr,
+    tcp: TcpListener,
+}
+
+impl Listener {
+    /// Binds the port.
     ///
     /// # Errors
-    /// [`RequestError::OtherCluster`].
-    fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError>;
-    /// Whether the node knows its cluster id. Until then it accepts requests for any cluster.
-    fn knows_cluster(&self) -> bool;
-    /// The current status of the node.
-    fn status(&self) -> NodeStatus;
-    /// Executes an administration request; only the leader of a partition can.
-    fn administer(&self, request: AdminRequest) -> BoxFuture<'static, Result<AdminReply, AdminError>>;
-}
-
-impl Backend for LockHandle {
-    fn submit(&self, request: LockRequest, timeout: Duration, reply: OutcomeCallback) {
-        Self::submit(self, request, timeout, reply);
+    /// [`NetworkError::Listen`] if the address cannot be bound.
+    pub async fn bind(address: &str) -> Result<Self, NetworkError> {
+        let tcp = server::bind(address).await?;
+        let address = tcp.local_addr().map_err(|error| NetworkError::Listen {
+            address: address.to_owned(),
+            reason: error.to_string(),
+        })?;
+        Ok(Self { address, tcp })
     }
 
-    fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {
-        Self::check_cluster(self, cluster)
-    }
-
-    fn knows_cluster(&self) -> bool {
-        Self::knows_cluster(self)
-    }
-
-    fn status(&self) -> NodeStatus {
-        self.node().status()
-    }
-
-    fn administer(&self, request: AdminRequest) -> BoxFuture<'static, Result<AdminReply, AdminError>> {
-        let node = self.node().clone();
-        Box::pin(async move { node.administer(request).await })
-    }
-}
-
-/// Listens at `address`, and returns the bound address and a future that serves connections until `stop` completes.
-/// After that, no more requests are read, those in progress are answered, and the connections are closed, all within
-/// two seconds.
-///
-/// # Errors
-/// [`NetworkError::Listen`] if the address cannot be bound.
-pub async fn serve(
-    address: &str,
-    backend: Arc<dyn Backend>,
-    stop: BoxFuture<'static, ()>,
-) -> Result<(SocketAddr, BoxFuture<'static, ()>), NetworkError> {
-    let listener = server::bind(address).await?;
-    let bound = listener.local_addr().map_err(|error| NetworkError::Listen {
-        address: address.to_owned(),
-        reason: error.to_string(),
-    })?;
-    let builder = Server::builder()
-        .max_concurrent_streams(limits::CONNECTION_STREAMS_MAX)
-        .initial_stream_window_size(limits::CLIENT_STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(limits::CLIENT_CONNECTION_WINDOW_BYTES)
-        .http2_keepalive_interval(Some(KEEP_ALIVE))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE));
-    let bounds = Bounds::for_clients(limits::client_connections(server::descriptors_max()));
-    let services = |stopped| Services::new(backend, stopped);
-    Ok((
-        bound,
-        Box::pin(server::serve(builder, listener, bounds, services, stop)),
-    ))
-}
-
-/// Routes a call to its service by the path. The lock service replies to unknown paths with an error.
-#[derive(Clone)]
-struct Services {
-    lock: LockServiceServer<LockApi>,
-    cluster: ClusterServiceServer<ClusterApi>,
-}
-
-impl Services {
-    fn new(backend: Arc<dyn Backend>, stopped: watch::Receiver<()>) -> Self {
-        let cluster = ClusterApi(Arc::clone(&backend));
-        let lock = LockApi {
-            backend,
-            pipelines: Arc::default(),
-            stopped,
+    /// Serves clients, and the requests that other nodes forward through `network`, until `stop` completes. After that,
+    /// no more requests are read, those in progress are answered, and the connections are closed, all within two
+    /// seconds.
+    pub async fn serve(self, node: LockHandle, network: GrpcNetwork, options: Options, stop: BoxFuture<'static, ()>) {
+        let (clock, spawn) = (Arc::new(SystemClock), Arc::clone(&options.spawn));
+        let peers = Arc::new(GrpcCaller::between_nodes(clock.clone(), Arc::clone(&spawn)));
+        let (forwarder, address) = (Forwarder::new(node.clone(), peers.clone(), clock, spawn), self.address);
+        let routes = |stopped| {
+            let entrance = Entrance::new(Arc::new(forwarder), address, &options, stopped);
+            peers.on_forced_release(Arc::<Pipelines>::downgrade(&entrance.pipelines));
+            let for_peers = Entrance {
+                backend: Arc::new(node),
+                port: Port::Peers,
+                ..entrance.clone()
+            };
+            network.serve_forwarded(Arc::new(grpc::add(Routes::default(), &Arc::new(for_peers)).prepare()));
+            routes(&Arc::new(entrance), &options)
         };
-        Self {
-            lock: LockServiceServer::new(lock).max_decoding_message_size(limits::REQUEST_BYTES_MAX),
-            cluster: ClusterServiceServer::new(cluster).max_decoding_message_size(limits::REQUEST_BYTES_MAX),
-        }
+        self.serve_routes(routes, stop).await;
+    }
+
+    async fn serve_routes(self, routes: impl FnOnce(watch::Receiver<()>) -> Routes, stop: BoxFuture<'static, ()>) {
+        let builder = Server::builder()
+            .accept_http1(true)
+            .max_concurrent_streams(limits::CONNECTION_STREAMS_MAX)
+            .initial_stream_window_size(limits::CLIENT_STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(limits::CLIENT_CONNECTION_WINDOW_BYTES)
+            .http2_keepalive_interval(Some(KEEP_ALIVE))
+            .http2_keepalive_timeout(Some(KEEP_ALIVE));
+        let bounds = Bounds::for_clients(limits::client_connections(server::descriptors_max()));
+        server::serve(builder, self.tcp, bounds, routes, stop).await;
     }
 }
 
-impl Service<http::Request<Body>> for Services {
-    type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
+/// Everything that the port for clients serves.
+fn routes(entrance: &Arc<Entrance>, options: &Options) -> Routes {
+    let http = rest::router(entrance).merge(kahuna::router()).merge(health::router());
+    let http = http
+        .method_not_allowed_fallback(rest::wrong_method)
+        .fallback(unknown_path);
+    let mut routes = Routes::from(http.with_state(Arc::clone(entrance)));
+    for add in [grpc::add, kahuna::add, etcd::add, health::add] {
+        routes = add(routes, entrance);
     }
+    if options.reflection {
+        routes = add_reflection(routes);
+    }
+    routes.prepare()
+}
 
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let service = request.uri().path().split('/').nth(1);
-        if service == Some(CLUSTER_SERVICE) {
-            self.cluster.call(request)
-        } else {
-            self.lock.call(request)
-        }
+/// Tools use either of its two versions.
+fn add_reflection(routes: Routes) -> Routes {
+    let builder = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(include_bytes!("../../proto/generated.binpb"))
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let new = builder().build_v1().expect("the descriptors are generated");
+    let old = builder().build_v1alpha().expect("the descriptors are generated");
+    routes
+        .add_service(new.max_decoding_message_size(limits::REQUEST_BYTES_MAX))
+        .add_service(old.max_decoding_message_size(limits::REQUEST_BYTES_MAX))
+}
+
+async fn unknown_path(request: http::request::Parts) -> Response {
+    let (path, content_type) = (request.uri.path(), request.headers.get(CONTENT_TYPE));
+    if !content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
+        return rest::wrong_path(path).into_response();
+    }
+    let status = etcd::not_served(path).unwrap_or_else(|| Status::unimplemented(format!("kapu does not serve {path}")));
+    status.into_http()
+}
+
+impl ForwardedRequests for Routes {
+    fn answer(&self, request: http::Request<Body>) -> BoxFuture<'static, http::Response<Body>> {
+        let call = self.clone().call(request);
+        Box::pin(async move {
+            let Ok(response) = call.await;
+            response
+        })
     }
 }

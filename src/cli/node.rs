@@ -93,6 +93,7 @@ pub async fn run_node(
     let view = see(client, timeout).await?;
     match command {
         NodeCommand::List => {
+            let view = view.completed(&reach(&view, timeout).await?).await;
             check_leaders(&view)?;
             let list = NodeList::of(&view);
             output.print(&list)?;
@@ -130,6 +131,7 @@ pub async fn run_partition(
     let view = see(client, timeout).await?;
     match command {
         PartitionCommand::List => {
+            let view = view.completed(&reach(&view, timeout).await?).await;
             check_leaders(&view)?;
             output.print(&PartitionList::of(&view))?;
             Ok(Exit::Yes)
@@ -188,7 +190,7 @@ async fn remove(node: NodeId, view: &ClusterView, timeout: Duration) -> Result<E
     let (client, started) = (reach(view, timeout).await?, SystemClock.now());
     let administrator = client.administrator();
     administrator.check_removal(node).await?;
-    if NodeList::of(view)
+    if NodeList::of(&view.completed(&client).await)
         .nodes
         .iter()
         .any(|row| row.node == node.0 && row.live)
@@ -217,7 +219,7 @@ async fn remove(node: NodeId, view: &ClusterView, timeout: Duration) -> Result<E
             }
             Err(_) => {}
         }
-        let view = look(&client, timeout).await;
+        let view = look(&client, timeout).await.completed(&client).await;
         let progress = progress(node, &view);
         if said.replace(progress) != Some(progress) {
             note(format_args!(

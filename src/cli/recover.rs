@@ -14,6 +14,7 @@ use crate::cli::settings::DATA_DIR_DEFAULT;
 use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
 use crate::env::Env;
+use crate::network::GrpcNetwork;
 use crate::node::{RecoverError, last_entries, other_members, recover, stored_home};
 use crate::raft::Position;
 use crate::service;
@@ -53,7 +54,7 @@ pub async fn run(args: RecoverArgs) -> Result<Exit, Failure> {
             format_args!("there is no data directory {directory}"),
         ));
     }
-    let env = seams::node_env(&args.data_dir)?;
+    let env = seams::node_env(GrpcNetwork::default(), &args.data_dir)?;
     let home = stored_home(&env).map_err(refuse)?;
     check_others(&env, &home).await?;
     note(warning(&home, &last_entries(&env).await.map_err(refuse)?));

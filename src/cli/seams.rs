@@ -1,7 +1,6 @@
 //! System resources of the binary outside of [`crate::env::Env`]: random numbers, file descriptors, client listener.
 
 use std::fmt::Display;
-use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -12,8 +11,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use crate::api;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::fail_stop::FailStop;
+use crate::cli::settings::ServeConfig;
 use crate::clock::BoxFuture;
-use crate::env::Env;
+use crate::env::{Env, TokioSpawn};
+use crate::network::GrpcNetwork;
 use crate::service::LockHandle;
 
 /// A random number from the operating system.
@@ -24,12 +25,12 @@ pub fn entropy() -> Result<u64, Failure> {
     SysRng.try_next_u64().map_err(no_entropy)
 }
 
-/// The environment of a node on this machine.
+/// The environment of a node on this machine, with this network.
 ///
 /// # Errors
 /// As [`entropy`].
-pub fn node_env(data_dir: &Path) -> Result<Env, Failure> {
-    let env = Env::system(data_dir).map_err(no_entropy)?;
+pub fn node_env(network: GrpcNetwork, data_dir: &Path) -> Result<Env, Failure> {
+    let env = Env::system_with(network, data_dir).map_err(no_entropy)?;
     let spawn = Arc::new(FailStop(Arc::clone(&env.spawn)));
     Ok(Env { spawn, ..env })
 }
@@ -54,15 +55,23 @@ pub fn raise_descriptor_limit() {
     }
 }
 
-/// Listens for clients at `address` until `stop` completes. The returned future serves the connections.
+/// Listens for clients until `stop` completes. The returned future serves the connections, and the requests
+/// that other nodes forward through `network`.
 ///
 /// # Errors
 /// [`Failure`] if the address cannot be bound.
 pub async fn serve_clients(
-    address: &str,
-    handle: LockHandle,
+    config: &ServeConfig,
+    node: LockHandle,
+    network: GrpcNetwork,
     stop: BoxFuture<'static, ()>,
-) -> Result<(SocketAddr, BoxFuture<'static, ()>), Failure> {
-    let served = api::serve(address, Arc::new(handle), stop).await;
-    served.map_err(|error| Failure::new(Exit::No, error))
+) -> Result<BoxFuture<'static, ()>, Failure> {
+    let options = api::Options {
+        reflection: config.reflection,
+        spawn: Arc::new(FailStop(Arc::new(TokioSpawn))),
+        seed: entropy()?,
+    };
+    let listener = api::Listener::bind(&config.listen).await;
+    let listener = listener.map_err(|error| Failure::new(Exit::No, error))?;
+    Ok(Box::pin(listener.serve(node, network, options, stop)))
 }

@@ -21,6 +21,7 @@ use crate::cli::signals::Signals;
 use crate::clock::{BoxFuture, Clock, SystemClock};
 use crate::config::{ConfigError, NodeConfig};
 use crate::env::{Env, Spawn, TokioSpawn};
+use crate::network::GrpcNetwork;
 use crate::node::{Node, NodeFailure, StartError};
 use crate::service::LockHandle;
 use crate::storage::{self, Home, StorageError};
@@ -101,7 +102,8 @@ fn build_runtime(threads: usize) -> Result<tokio::runtime::Runtime, Failure> {
 async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> {
     let mut signals = Signals::catch()?;
     let parent_gone = parent_gone(with_parent);
-    let env = seams::node_env(&config.data_dir)?;
+    let network = GrpcNetwork::default();
+    let env = seams::node_env(network.clone(), &config.data_dir)?;
     let config = with_stored(config, &env)?;
     advise_on_address(&config.node);
     let node = tokio::select! {
@@ -109,7 +111,7 @@ async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> 
         _ = signals.next() => return Ok(Exit::Yes),
         node = join::start(env, &config) => node?,
     };
-    let clients = match Clients::listen(&config.listen, &node).await {
+    let clients = match Clients::listen(&config, &node, network).await {
         Ok(clients) => clients,
         Err(failure) => {
             node.stop().await;
@@ -232,14 +234,15 @@ struct Clients {
 }
 
 impl Clients {
-    async fn listen(address: &str, node: &Node) -> Result<Self, Failure> {
+    async fn listen(config: &ServeConfig, node: &Node, network: GrpcNetwork) -> Result<Self, Failure> {
         let (stop, stopping) = oneshot::channel();
         let (notify, stopped) = oneshot::channel();
         let until = async move {
             // The sender is dropped only after the signal, or at the end of the process.
             let _ = stopping.await;
         };
-        let (_, serving) = seams::serve_clients(address, LockHandle::new(node.handle()), Box::pin(until)).await?;
+        let node = LockHandle::new(node.handle());
+        let serving = seams::serve_clients(config, node, network, Box::pin(until)).await?;
         let serving = async move {
             serving.await;
             let _ = notify.send(());

@@ -96,6 +96,9 @@ pub struct Settings {
     /// The number of worker threads [default: 1 on one or two cores, else one per core, at most 8]
     #[arg(long, env = "KAPU_THREADS", value_name = "N")]
     pub threads: Option<usize>,
+    /// Whether gRPC reflection describes the services to tools such as grpcurl [default: true]
+    #[arg(long, env = "KAPU_REFLECTION", value_name = "BOOL")]
+    pub reflection: Option<bool>,
 }
 
 /// The validated settings of `kapu serve`.
@@ -109,6 +112,8 @@ pub struct ServeConfig {
     pub data_dir: PathBuf,
     /// The number of worker threads.
     pub threads: usize,
+    /// Whether gRPC reflection is served.
+    pub reflection: bool,
     /// Which of these settings were given. Missing ones come from the data directory, if it belongs to a cluster.
     pub given: Given,
     /// Smaller fencing tokens are not granted.
@@ -165,6 +170,7 @@ impl Settings {
             watchers_max: self.watchers_max.or(other.watchers_max),
             log_engine: self.log_engine.or(other.log_engine),
             threads: self.threads.or(other.threads),
+            reflection: self.reflection.or(other.reflection),
         }
     }
 
@@ -238,6 +244,7 @@ impl Settings {
             listen,
             data_dir,
             threads,
+            reflection: self.reflection.unwrap_or(true),
         })
     }
 

@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::future::join_all;
+
 use crate::cli::exit::{Exit, Failure, advice};
 use crate::client::Client;
 use crate::limits;
@@ -185,6 +187,20 @@ impl ClusterView {
             nodes: nodes.into_values().chain(strangers).collect(),
             ..Self::default()
         }
+    }
+
+    /// The same view with the status of the nodes that did not reply, if the first endpoint of `client` reaches them.
+    pub async fn completed(&self, client: &Client) -> Self {
+        let (mut view, administrator) = (self.clone(), client.administrator());
+        let complete = async |silent: &mut NodeView| {
+            if let Some(node) = silent.node
+                && let Some(status) = administrator.status_of(node).await
+            {
+                silent.state = Ok(status);
+            }
+        };
+        join_all(view.nodes.iter_mut().filter(|node| node.state.is_err()).map(complete)).await;
+        view
     }
 
     /// Checks that at least one node has replied.

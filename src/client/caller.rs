@@ -18,17 +18,32 @@ pub trait OnForcedRelease: Send + Sync {
     fn forced(&self, release: &ForcedRelease);
 }
 
+/// What a node must know of a request, besides the request itself.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CallOptions {
+    /// Nodes of other clusters refuse the request; zero means any cluster.
+    pub cluster: ClusterId,
+    /// Whether a node that does not lead the partition forwards the request to the leader.
+    pub forward: bool,
+}
+
+impl From<ClusterId> for CallOptions {
+    fn from(cluster: ClusterId) -> Self {
+        let forward = false;
+        Self { cluster, forward }
+    }
+}
+
 /// Sends one request to one endpoint and returns its outcome, or the reason why there is none.
 ///
 /// - A call completes within `timeout`; if the request was sent by then, the error is [`CallError::Lost`].
 /// - A call whose future is dropped may still take effect.
 pub trait Caller: AdminCaller {
-    /// Sends `request` to `endpoint` (`host:port`) and waits for the reply, for at most `timeout`. Nodes of other
-    /// clusters than `cluster` refuse the request; zero means any cluster.
+    /// Sends `request` to `endpoint` (`host:port`) and waits for the reply, for at most `timeout`.
     fn call(
         &self,
         endpoint: &str,
-        cluster: ClusterId,
+        options: CallOptions,
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Outcome, CallError>>;

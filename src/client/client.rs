@@ -8,6 +8,7 @@ mod cleanup;
 mod finding;
 mod guarded;
 mod listing;
+mod members;
 
 pub use listing::List;
 
@@ -23,11 +24,11 @@ use tokio::sync::OnceCell;
 
 use super::cluster_choice::{ClusterChoice, Reasons};
 use super::endpoint::Endpoint;
-use super::refresh::{RefreshTimer, addresses};
+use super::refresh::RefreshTimer;
 use super::renewal::Renewals;
 use super::retry::{Next, Retry};
 use super::router::{Route, Router};
-use super::{Caller, ClientError, LockAllBuilder, LockBuilder};
+use super::{CallOptions, Caller, ClientError, LockAllBuilder, LockBuilder};
 use crate::admin::Administrator;
 use crate::clock::{Clock, millis};
 use crate::env::{self, Spawn};
@@ -342,15 +343,25 @@ impl Client {
         timeout: Duration,
     ) -> Result<Answer, CallError> {
         let (caller, endpoint) = (&self.core.env.caller, &route.endpoint);
-        let attempt = caller.call(endpoint.as_str(), self.request_cluster_id(), request.clone(), timeout);
+        let options = CallOptions {
+            cluster: self.request_cluster_id(),
+            forward: route.unreachable_leader.is_some(),
+        };
+        let attempt = caller.call(endpoint.as_str(), options, request.clone(), timeout);
         let outcome = attempt.await?;
         // A node that has renewed some locks need not lead the partition of the first one.
         let leads = !matches!(&outcome, Outcome::KeptAlive { failed, .. } if failed.contains(&0));
         if leads && !route.expected {
             lock(&self.core.router).answered(request, endpoint);
         }
-        if self.core.refresh_timer.is_due(now) {
-            self.refresh_members(endpoint, true);
+        match &route.unreachable_leader {
+            None if self.core.refresh_timer.is_due(now) => self.refresh_members(endpoint, true),
+            Some(leader) if self.core.refresh_timer.is_due_without_leader(now) => {
+                // The leader may reply again, or another node may lead by now.
+                self.refresh_members(leader, false);
+                self.refresh_members(endpoint, false);
+            }
+            _ => {}
         }
         Ok(Answer {
             outcome,
@@ -383,31 +394,35 @@ impl Client {
     /// Makes attempts until there is an outcome, or until `retry` gives up.
     async fn perform_with(&self, request: &Request, mut retry: Retry) -> Result<Answer, ClientError> {
         let core = &*self.core;
-        let mut tried = None;
+        let (mut tried, mut now) = (None, retry.start());
         if !core.cluster.initialized() {
             self.find_cluster(retry.timeout()).await?;
+            now = self.now();
         }
         loop {
             let route = lock(&core.router).route(request, tried.as_ref());
-            let now = self.now();
             let timeout = retry.attempt_timeout(route.endpoint.as_str(), now);
             match self.send(request, &route, now, timeout).await {
                 Ok(answer) => {
                     let in_doubt = retry.in_doubt();
                     return Ok(Answer { in_doubt, ..answer });
                 }
-                Err(error) => match self.after_failure(&mut retry, request, &route.endpoint, error) {
+                Err(error) => match self.after_failure(&mut retry, request, &route, error) {
                     Next::Follow => {}
                     Next::Pause(pause) => core.env.clock.sleep(pause).await,
                     Next::GiveUp => return Err(self.explain(retry.into_error(&self.endpoints_text()))),
                 },
             }
             tried = Some(route.endpoint);
+            now = self.now();
         }
     }
 
-    fn after_failure(&self, retry: &mut Retry, request: &Request, endpoint: &Endpoint, error: CallError) -> Next {
-        let redirected = lock(&self.core.router).failed(request, endpoint, &error);
+    fn after_failure(&self, retry: &mut Retry, request: &Request, route: &Route, error: CallError) -> Next {
+        let (endpoint, redirected) = (
+            &route.endpoint,
+            lock(&self.core.router).failed_on(request, route, &error),
+        );
         let now = self.now();
         let is_not_leader = matches!(error, CallError::Request(RequestError::NotLeader(_)));
         if is_not_leader && !redirected && self.core.refresh_timer.is_due_without_leader(now) {
@@ -425,28 +440,6 @@ impl Client {
             }
             (error, _) => error,
         }
-    }
-
-    /// Updates the list of members in the background, from the status of the node at `endpoint`. The list of a node
-    /// that leads no partition may be outdated.
-    fn refresh_members(&self, endpoint: &Endpoint, is_leader: bool) {
-        let core = Arc::clone(&self.core);
-        let call = core.env.caller.status(endpoint.as_str(), STATUS_TIMEOUT_MAX);
-        let look = async move {
-            // A failure is ignored: the next update follows after an interval.
-            let Ok(status) = call.await else { return };
-            let is_founding = status.cluster_id == ClusterId::default() && !status.waits_for.is_empty();
-            *lock(&core.founding) = is_founding.then(|| status.waits_for.clone());
-            if !core.is_of_cluster(&status) {
-                return;
-            }
-            let mut router = lock(&core.router);
-            match is_leader {
-                true => router.update_members(status.map_revision, addresses(&status)),
-                false => router.add_members(addresses(&status)),
-            }
-        };
-        self.core.env.spawn.spawn("client refresh", Box::pin(look));
     }
 
     pub(super) fn env(&self) -> &ClientEnv {
@@ -487,7 +480,7 @@ impl Client {
         backoff.pause(&mut *lock(&self.core.rng))
     }
 
-    fn endpoints_text(&self) -> String {
+    pub(super) fn endpoints_text(&self) -> String {
         let texts: Vec<_> = self.core.endpoints.iter().map(Endpoint::as_str).collect();
         texts.join(",")
     }

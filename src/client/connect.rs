@@ -28,6 +28,16 @@ impl Client {
         Self::of_settings(variable("KAPU_ENDPOINTS"), variable("KAPU_CLUSTER")).await
     }
 
+    /// A client of the same cluster with connections of its own, for benchmarks.
+    #[doc(hidden)]
+    pub async fn connect_again(&self) -> Result<Self, ClientError> {
+        let other = Self::connect([self.endpoints_text()]).await?;
+        if let Some(cluster) = self.cluster().await? {
+            other.use_cluster(cluster);
+        }
+        Ok(other.with_timeout(self.timeout()))
+    }
+
     async fn of_settings(endpoints: Option<String>, cluster: Option<String>) -> Result<Self, ClientError> {
         let endpoints = endpoints.unwrap_or_else(|| CLIENT_ADDRESS_DEFAULT.to_owned());
         let client = Self::connect([endpoints]).await?;

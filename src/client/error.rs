@@ -74,7 +74,7 @@ pub enum ClientError {
 
 impl ClientError {
     /// The node has answered a request with an outcome that it cannot have.
-    pub(super) fn unexpected(outcome: &Outcome) -> Self {
+    pub(crate) fn unexpected(outcome: &Outcome) -> Self {
         Self::Unknown {
             last: format!("the node sent a reply of the wrong kind: {outcome:?}"),
         }

@@ -16,8 +16,10 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use super::Caller;
+use http::Uri;
+
 use super::caller::OnForcedRelease;
+use super::{CallOptions, Caller};
 use crate::admin::{AdminCaller, AdminReply, AdminRequest};
 use crate::clock::{BoxFuture, Clock};
 use crate::env::Spawn;
@@ -35,6 +37,7 @@ pub struct GrpcCaller {
     spawn: Arc<dyn Spawn>,
     connections: Mutex<BTreeMap<String, Arc<Connection>>>,
     listeners: Arc<Listeners>,
+    origin: Uri,
 }
 
 /// Those who learn of forced releases.
@@ -74,6 +77,17 @@ impl GrpcCaller {
             spawn,
             connections,
             listeners: Arc::default(),
+            origin: Uri::default(),
+        }
+    }
+
+    /// The same for the requests that a node forwards to the peer ports of other nodes.
+    #[cfg(feature = "node")]
+    #[must_use]
+    pub fn between_nodes(clock: Arc<dyn Clock>, spawn: Arc<dyn Spawn>) -> Self {
+        Self {
+            origin: Uri::from_static(crate::wire::FORWARDED_PATH),
+            ..Self::new(clock, spawn)
         }
     }
 
@@ -88,7 +102,8 @@ impl GrpcCaller {
             connections.retain(|_, connection| Arc::strong_count(connection) > 1);
         }
         let (clock, spawn) = (Arc::clone(&self.clock), Arc::clone(&self.spawn));
-        let connection = Arc::new(Connection::new(endpoint, clock, spawn, Arc::clone(&self.listeners)));
+        let target = (endpoint, self.origin.clone());
+        let connection = Arc::new(Connection::new(target, clock, spawn, Arc::clone(&self.listeners)));
         connections.insert(endpoint.to_owned(), Arc::clone(&connection));
         connection
     }
@@ -118,14 +133,14 @@ impl Caller for GrpcCaller {
     fn call(
         &self,
         endpoint: &str,
-        cluster: ClusterId,
+        options: CallOptions,
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Outcome, CallError>> {
         let connection = self.connection(endpoint);
         let timer = self.clock.sleep(timeout);
         let deadline = self.clock.now().saturating_add(timeout);
-        Box::pin(async move { connection.call((cluster, request), deadline, timer).await })
+        Box::pin(async move { connection.call((options, request), deadline, timer).await })
     }
 
     fn on_forced_release(&self, listener: Weak<dyn OnForcedRelease>) {

@@ -47,6 +47,8 @@ mod error;
 mod grpc;
 mod guard;
 mod lease;
+#[cfg(feature = "node")]
+pub mod proxy;
 mod reentrant;
 mod refresh;
 mod renewal;
@@ -56,7 +58,7 @@ mod several;
 mod watch;
 
 pub use acquire::{LockBuilder, Waiting};
-pub use caller::{Caller, OnForcedRelease};
+pub use caller::{CallOptions, Caller, OnForcedRelease};
 pub use client::{Client, ClientEnv, List};
 pub use error::ClientError;
 pub use grpc::GrpcCaller;

@@ -58,7 +58,7 @@ pub enum Next {
 /// - After an indefinite attempt of a command, the result is uncertain until a later attempt has an outcome.
 /// - At most one attempt in a row follows a hint without a pause.
 pub struct Retry {
-    deadline: Duration,
+    start: Duration,
     timeout: Duration,
     /// The timeout of an attempt, if the request waits for a lock or for events: a node then answers late on purpose.
     waiting_timeout: Option<Duration>,
@@ -88,7 +88,7 @@ impl Retry {
     /// The attempts of `request`, from `now` for `timeout`.
     pub const fn new(request: &Request, now: Duration, timeout: Duration) -> Self {
         Self {
-            deadline: now.saturating_add(timeout),
+            start: now,
             timeout,
             waiting_timeout: None,
             slow: BTreeMap::new(),
@@ -99,6 +99,15 @@ impl Retry {
             last: None,
             seen: Vec::new(),
         }
+    }
+
+    /// The beginning of the first attempt.
+    pub const fn start(&self) -> Duration {
+        self.start
+    }
+
+    const fn deadline(&self) -> Duration {
+        self.start.saturating_add(self.timeout)
     }
 
     /// The timeout of the whole operation.
@@ -116,7 +125,7 @@ impl Retry {
     /// execute it in time gets more time: its disk may be slow, and nodes that do not answer at all must not use up the
     /// time.
     pub fn attempt_timeout(&self, endpoint: &str, now: Duration) -> Duration {
-        let left = self.deadline.saturating_sub(now);
+        let left = self.deadline().saturating_sub(now);
         let slower = self.slow.get(endpoint).map(|count| 1 << count.min(&8));
         if let Some(timeout) = self.waiting_timeout {
             return timeout.saturating_mul(slower.unwrap_or(1)).min(left);
@@ -158,7 +167,7 @@ impl Retry {
         } else {
             self.backoff.pause(rng)
         };
-        match now.saturating_add(pause) >= self.deadline {
+        match now.saturating_add(pause) >= self.deadline() {
             true => Next::GiveUp,
             false if self.followed => Next::Follow,
             false => Next::Pause(pause),

@@ -1,13 +1,15 @@
 //! Which endpoint gets the request for a lock.
 //!
 //! The client learns the leaders from the replies of nodes that do not lead: these contain the number of partitions and
-//! the last known leader. It learns the members from status replies. Otherwise it tries the endpoints in turn. This
-//! module does no I/O and reads no clock, and the number of endpoints and partitions that it keeps is bounded.
+//! the last known leader. It learns the members from status replies. Otherwise it tries the endpoints in turn. If it
+//! cannot reach a leader, but another node can, that node forwards its requests. This module does no I/O and reads no
+//! clock, and the number of endpoints and partitions that it keeps is bounded.
 
 use super::endpoint::Endpoint;
 use crate::error::{CallError, LeaderHint, RequestError};
 use crate::limits;
 use crate::lock::Request;
+use crate::status::NodeStatus;
 use crate::types::{PartitionId, Resource};
 
 /// An endpoint and its state.
@@ -28,14 +30,25 @@ pub struct Route {
     pub endpoint: Endpoint,
     /// An outcome from this endpoint changes nothing in the router, so the call of [`Router::answered`] can be skipped.
     pub expected: bool,
+    /// The leader, if this client cannot reach it. The endpoint must then forward the request.
+    pub unreachable_leader: Option<Endpoint>,
+}
+
+/// The leader of a partition.
+#[derive(Clone)]
+struct Leader {
+    endpoint: Endpoint,
+    /// The node that forwards requests to it, if it does not reply to this client.
+    through: Option<Endpoint>,
 }
 
 /// What a client knows about the endpoints and leaders of a cluster.
 ///
 /// - A newer list of members replaces the older one, and endpoints that are not in it are removed. Only the configured
 ///   endpoints stay, as a last resort. So the time to find a leader does not grow with the age of the client.
-/// - A suspect endpoint gets requests in its turn, but a hint makes it a leader only after it has replied again:
-///   followers name a leader that hangs until the next one is elected. So no known leader is a suspect.
+/// - A suspect endpoint gets requests in its turn, but a hint sends requests there only after it has replied again:
+///   followers name a leader that hangs until the next one is elected. Until then, the node that gave the hint gets
+///   them, and forwards them.
 pub struct Router {
     known: Vec<Known>,
     /// The revision of the cluster map that the list of members comes from.
@@ -47,7 +60,7 @@ pub struct Router {
     /// The number of attempts without a reply since the last outcome.
     failures: usize,
     /// The leader of each partition. Empty until the number of partitions is known.
-    leaders: Vec<Option<Endpoint>>,
+    leaders: Vec<Option<Leader>>,
 }
 
 impl Router {
@@ -79,11 +92,11 @@ impl Router {
 
     /// Where to send `request`: to the leader if it is known, else to the endpoint after `tried`.
     pub fn route(&self, request: &Request, tried: Option<&Endpoint>) -> Route {
-        if let Some(leader) = self.leader(request) {
-            let endpoint = leader.clone();
+        if let Some(Leader { endpoint, through }) = self.leader(request) {
             return Route {
-                endpoint,
+                endpoint: through.as_ref().unwrap_or(endpoint).clone(),
                 expected: true,
+                unreachable_leader: through.as_ref().map(|_| endpoint.clone()),
             };
         }
         let from = tried
@@ -94,6 +107,7 @@ impl Router {
         Route {
             endpoint: known.endpoint.clone(),
             expected: !known.suspect && self.leaders.is_empty() && at == self.start,
+            unreachable_leader: None,
         }
     }
 
@@ -114,7 +128,7 @@ impl Router {
         order[self.failures / 2 % order.len()]
     }
 
-    /// Records that `endpoint` returned an outcome, so it leads the partition of `request`.
+    /// Records that `endpoint` returned an outcome, so it leads the partition of `request`, or has forwarded it.
     pub fn answered(&mut self, request: &Request, endpoint: &Endpoint) {
         let Some(at) = self.place(endpoint) else { return };
         self.known[at].suspect = false;
@@ -122,11 +136,43 @@ impl Router {
         if self.leaders.is_empty() {
             self.start = at;
         }
-        self.set_leader(request, Some(endpoint.clone()));
+        let is_forwarded = |leader: &Leader| leader.through.as_ref() == Some(endpoint);
+        if !self.leader(request).is_some_and(is_forwarded) {
+            self.set_leader(request, Some((endpoint.clone(), None)));
+        }
     }
 
-    /// Records a failed attempt at `endpoint`. Returns whether the reply names a better endpoint.
-    pub fn failed(&mut self, request: &Request, endpoint: &Endpoint, error: &CallError) -> bool {
+    /// Records the status of the node at `endpoint`. Requests for that node need not be forwarded any more, and neither
+    /// do those for a leader that it knows to be replaced.
+    pub fn replied(&mut self, endpoint: &Endpoint, status: &NodeStatus) {
+        let Some(at) = self.place(endpoint) else { return };
+        self.known[at].suspect = false;
+        for replica in &status.partitions {
+            let Some(known) = self.leaders.get_mut(replica.partition.0 as usize) else {
+                continue;
+            };
+            let info = status.nodes.iter().find(|info| Some(info.node) == replica.leader);
+            let present = info.and_then(|info| Endpoint::parse(&info.client_address).ok());
+            known.take_if(|leader| match &leader.through {
+                Some(through) if through == endpoint => present.as_ref() != Some(&leader.endpoint),
+                Some(_) => leader.endpoint == *endpoint,
+                None => false,
+            });
+        }
+    }
+
+    /// Records a failed attempt. Returns whether the reply names a leader, so that the next attempt can be made at
+    /// once.
+    pub fn failed_on(&mut self, request: &Request, route: &Route, error: &CallError) -> bool {
+        if route.unreachable_leader.is_some() && matches!(error, CallError::Request(RequestError::NotLeader(_))) {
+            // This node cannot forward the request, so the others get their turns.
+            self.set_leader(request, None);
+            return false;
+        }
+        self.failed(request, &route.endpoint, error)
+    }
+
+    fn failed(&mut self, request: &Request, endpoint: &Endpoint, error: &CallError) -> bool {
         match error {
             CallError::Unreachable { .. }
             | CallError::Lost { .. }
@@ -194,16 +240,21 @@ impl Router {
         self.start = self.place(&start).unwrap_or_default();
     }
 
-    /// Follows the leader hint in a reply of `endpoint`, if it names a usable endpoint.
+    /// Follows the leader hint in a reply of `endpoint`. If the leader does not reply to this client, `endpoint` gets
+    /// the next requests for it.
     fn redirected(&mut self, request: &Request, endpoint: &Endpoint, hint: Option<&LeaderHint>) -> bool {
         if let Some(at) = self.place(endpoint) {
             self.known[at].suspect = false;
         }
         let named = hint.and_then(|hint| Endpoint::parse(&hint.address).ok());
-        let named = named.filter(|named| named != endpoint);
-        let named = named.filter(|named| self.learn(named.clone()).is_some_and(|at| !self.known[at].suspect));
-        let redirected = named.is_some();
-        self.set_leader(request, named);
+        let leader = named.and_then(|named| {
+            let at = self.learn(named.clone())?;
+            // Nodes that serve only the clients of their own machines all have the same address.
+            let through = (self.known[at].suspect || named == *endpoint).then(|| endpoint.clone());
+            Some((named, through))
+        });
+        let redirected = leader.is_some();
+        self.set_leader(request, leader);
         redirected
     }
 
@@ -255,13 +306,18 @@ impl Router {
     fn forget_leader(&mut self, endpoint: &Endpoint) {
         self.leaders
             .iter_mut()
-            .filter(|leader| leader.as_ref() == Some(endpoint))
+            .filter(|leader| {
+                let is_used =
+                    |leader: &Leader| leader.endpoint == *endpoint || leader.through.as_ref() == Some(endpoint);
+                leader.as_ref().is_some_and(is_used)
+            })
             .for_each(|leader| *leader = None);
     }
 
     /// The leader of the partition of `resource`, if it is known.
     pub fn leader_of(&self, resource: &Resource) -> Option<&Endpoint> {
-        self.leaders.get(self.partition_of(resource)?)?.as_ref()
+        let leader = self.leaders.get(self.partition_of(resource)?)?.as_ref()?;
+        Some(&leader.endpoint)
     }
 
     /// The partition of `resource`, if the number of partitions is known.
@@ -269,17 +325,18 @@ impl Router {
         self.index(|partitions| resource.partition(partitions))
     }
 
-    fn leader(&self, request: &Request) -> Option<&Endpoint> {
+    fn leader(&self, request: &Request) -> Option<&Leader> {
         self.leaders.get(self.partition(request)?)?.as_ref()
     }
 
-    fn set_leader(&mut self, request: &Request, leader: Option<Endpoint>) {
+    /// Sets the leader, and the node that forwards requests to it.
+    fn set_leader(&mut self, request: &Request, leader: Option<(Endpoint, Option<Endpoint>)>) {
         // A node that belongs to no cluster yet may have named another number of partitions.
         if let Some(known) = self
             .partition(request)
             .and_then(|partition| self.leaders.get_mut(partition))
         {
-            *known = leader;
+            *known = leader.map(|(endpoint, through)| Leader { endpoint, through });
         }
     }
 

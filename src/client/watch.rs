@@ -159,7 +159,7 @@ impl Client {
         })
     }
 
-    async fn watch_partitions(
+    pub(super) async fn watch_partitions(
         &self,
         prefix: &str,
         partitions: impl Iterator<Item = PartitionId>,
@@ -309,8 +309,10 @@ impl Observer {
             }
             self.has_news = match self.watch.next().await {
                 Ok(event) => {
-                    let is_same_holder =
-                        matches!(event.kind, EventKind::Queued | EventKind::Left | EventKind::Extended);
+                    let is_same_holder = matches!(
+                        event.kind,
+                        EventKind::Queued | EventKind::Left | EventKind::Extended | EventKind::Updated
+                    );
                     event.resource == self.resource && !is_same_holder
                 }
                 Err(ClientError::Compacted) => true,

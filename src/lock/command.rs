@@ -67,6 +67,16 @@ impl Acquire {
         }
     }
 
+    /// The command that takes this request out of the line.
+    #[must_use]
+    pub fn leave(&self) -> Command {
+        Command::Leave {
+            resource: self.resource.clone(),
+            owner: self.owner.clone(),
+            acquisition: self.acquisition,
+        }
+    }
+
     /// The same request, but it waits.
     #[must_use]
     pub fn waiting(self) -> Self {
@@ -106,6 +116,27 @@ pub enum Command {
         owner: Owner,
         /// Which of the owner's holds.
         hold: HoldId,
+    },
+    /// Ends the waiting of an acquisition, and never a hold. So a node can send it for a client that has disconnected,
+    /// although that client may have got the lock through another node.
+    Leave {
+        /// The lock.
+        resource: Resource,
+        /// The owner that waits.
+        owner: Owner,
+        /// The acquisition, as in its request for the lock.
+        acquisition: AcquisitionId,
+    },
+    /// Replaces what the owner of a hold tells others about itself.
+    SetInfo {
+        /// The lock.
+        resource: Resource,
+        /// The current owner.
+        owner: Owner,
+        /// The hold.
+        fencing_token: FencingToken,
+        /// The new information.
+        info: Info,
     },
     /// Prolongs several holds, so that a client with thousands of locks needs few requests. A lease never becomes
     /// shorter. A request may contain holds of several partitions. The service splits it into one command for each
@@ -228,6 +259,8 @@ impl Command {
             Self::Lock(Acquire { resource, .. })
             | Self::Extend { resource, .. }
             | Self::Unlock { resource, .. }
+            | Self::Leave { resource, .. }
+            | Self::SetInfo { resource, .. }
             | Self::ForceRelease { resource, .. } => resource,
         }
     }

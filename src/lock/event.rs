@@ -25,6 +25,8 @@ pub enum EventKind {
     Expired,
     /// `ForceRelease` ended the hold.
     Forced,
+    /// The owner has replaced its information.
+    Updated,
 }
 
 impl fmt::Display for EventKind {
@@ -37,6 +39,7 @@ impl fmt::Display for EventKind {
             Self::Released => "released",
             Self::Expired => "expired",
             Self::Forced => "forced",
+            Self::Updated => "updated",
         })
     }
 }

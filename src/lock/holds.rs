@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Bound;
 
+use super::by_session::BySession;
 use super::command::HoldId;
 use super::outcome::Outcome;
 use crate::limits;
@@ -78,6 +79,8 @@ type Deadline = (LogTime, FencingToken);
 pub(super) struct Holds {
     by_name: BTreeMap<Resource, Holders>,
     by_deadline: BTreeMap<Deadline, Resource>,
+    /// The holds of sessions, without those that are lost.
+    pub by_session: BySession<(Resource, Slot)>,
     /// Their number.
     holds: usize,
     bytes: usize,
@@ -204,6 +207,9 @@ impl Holds {
         let cost = cost(&resource, &hold.owner, &hold.info);
         (self.holds, self.bytes) = (self.holds + 1, self.bytes + cost);
         self.owner_changes.add(&hold.owner, Change::Began);
+        if !hold.is_lost {
+            self.by_session.insert(&hold.owner, || (resource.clone(), hold.slot));
+        }
         let other = self.by_deadline.insert(hold.deadline(), resource.clone());
         assert!(other.is_none(), "a fencing token is never given twice");
         match self.by_name.entry(resource) {
@@ -239,6 +245,7 @@ impl Holds {
         let cost = cost(resource, &hold.owner, &hold.info);
         (self.holds, self.bytes) = (self.holds - 1, self.bytes - cost);
         self.owner_changes.add(&hold.owner, Change::Ended);
+        self.by_session.remove(&hold.owner, || (resource.clone(), hold.slot));
         self.assert_paired();
         Ok(hold)
     }

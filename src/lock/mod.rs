@@ -37,6 +37,8 @@
 //!   the lock, when that lease ends.
 //! - **An extend never creates a hold.** After the lease has ended or the lock was released, the client has to acquire
 //!   again, and gets a new token.
+//! - **Sessions.** A lock may own other locks of its partition. They have its lease, and end with it
+//!   (`table/sessions.rs`).
 //!
 //! # Not included
 //!
@@ -50,6 +52,7 @@ pub mod outcome;
 pub mod succession;
 pub mod table;
 
+mod by_session;
 mod holds;
 mod rows;
 mod waiters;

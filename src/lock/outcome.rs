@@ -49,7 +49,7 @@ pub enum Outcome {
         /// The current holder.
         holder: Holder,
     },
-    /// The lease was set.
+    /// The lease or the information was set.
     Extended {
         /// The token, unchanged.
         fencing_token: FencingToken,
@@ -67,7 +67,7 @@ pub enum Outcome {
         /// The holds that this node could not prolong, because their partitions have another leader or did not reply.
         failed: Vec<usize>,
     },
-    /// The hold has ended.
+    /// The hold has ended, or with `Leave` the waiting.
     Unlocked,
     /// The lock is held.
     Got {
@@ -78,7 +78,7 @@ pub enum Outcome {
         /// The number of waiters.
         waiters: u64,
     },
-    /// The lock is free.
+    /// The lock is free. For `Leave`: the acquisition does not wait. For `Lock`: its session does not exist.
     LockDoesNotExist,
     /// The lock is held by another owner, or by another hold of the same owner, so it was not extended or unlocked.
     InvalidOwner,

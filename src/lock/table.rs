@@ -3,15 +3,17 @@
 //! It changes only by committed commands and by the advance of log time. It records which rows have changed, so that
 //! storage need not write the whole table. It does not know the wire format and never waits.
 
+mod changing;
 mod ending;
 mod line;
 mod listing;
 mod saving;
+mod sessions;
 
 use std::collections::BTreeMap;
 use std::{mem, vec};
 
-use super::command::{Acquire, Command, HoldId};
+use super::command::{Acquire, Command};
 use super::event::{Event, EventKind};
 use super::holds::{self, Change, Hold, Holds, Slot, free_slot};
 use super::outcome::Outcome;
@@ -62,13 +64,24 @@ impl Table {
     pub fn apply(&mut self, now: LogTime, ticket: Ticket, command: &Command) -> Option<Outcome> {
         self.advance(now);
         let outcome = match command {
-            Command::Lock(wanted) => match self.lock(wanted) {
-                Outcome::Busy(_) if wanted.waits && !self.is_paused() && !self.has_hold(wanted) => {
-                    self.wait(ticket, wanted);
-                    return None;
-                }
-                outcome => outcome,
+            Command::Lock(wanted) => match wanted.owner.session() {
+                None => self.lock_or_wait(ticket, wanted)?,
+                Some(session) => match self.join_session(session, wanted) {
+                    Some(wanted) => self.lock_or_wait(ticket, &wanted)?,
+                    None => Outcome::LockDoesNotExist,
+                },
             },
+            Command::Leave {
+                resource,
+                owner,
+                acquisition,
+            } => self.stop_waiting(resource, owner, *acquisition),
+            Command::SetInfo {
+                resource,
+                owner,
+                fencing_token,
+                info,
+            } => self.set_info(resource, owner, *fencing_token, info),
             Command::Extend {
                 resource,
                 owner,
@@ -141,6 +154,9 @@ impl Table {
     /// lock has no room for it. `now` may be ahead of the log.
     #[must_use]
     pub fn refusal(&self, now: LogTime, wanted: &Acquire) -> Option<Outcome> {
+        if wanted.owner.session().is_some() {
+            return None;
+        }
         let now = self.now.max(now);
         let holds = self.holds.of(wanted.resource.as_str());
         let may_change = |hold: &Hold| hold.is_of(&wanted.owner, wanted.acquisition) || hold.lease_end <= now;
@@ -228,10 +244,20 @@ impl Table {
         self.holds.bytes() + self.waiters.bytes()
     }
 
-    /// The number of bytes that the table grows if `command` is applied now. `None` if the command can create neither a
-    /// hold nor a waiter.
+    /// The number of bytes that the table grows if `command` is applied now. `None` if it does not grow.
     #[must_use]
     pub fn growth(&self, command: &Command) -> Option<usize> {
+        if let Command::SetInfo {
+            resource,
+            fencing_token,
+            info,
+            ..
+        } = command
+        {
+            let mut holds = self.holds.of(resource.as_str()).iter();
+            let hold = holds.find(|hold| hold.fencing_token == *fencing_token)?;
+            return info.as_str().len().checked_sub(hold.info.as_str().len());
+        }
         let Command::Lock(wanted) = command else {
             return None;
         };
@@ -268,6 +294,17 @@ impl Table {
     pub fn owners(&self) -> impl Iterator<Item = &Owner> {
         let holders = self.holds.iter().map(|(_, hold)| &hold.owner);
         holders.chain(self.waiters.iter().map(|(_, waiter)| &waiter.owner))
+    }
+
+    /// `None` if the request waits in the line.
+    fn lock_or_wait(&mut self, ticket: Ticket, wanted: &Acquire) -> Option<Outcome> {
+        match self.lock(wanted) {
+            Outcome::Busy(_) if wanted.waits && !self.is_paused() && !self.has_hold(wanted) => {
+                self.wait(ticket, wanted);
+                None
+            }
+            outcome => Some(outcome),
+        }
     }
 
     /// Grants the lock if there is room. If this acquisition already has it, sets the lease to at least `ttl_ms` from
@@ -380,67 +417,6 @@ impl Table {
         if self.keeps_events {
             self.events.push(Event::of_hold(kind, resource, hold, self.now));
         }
-    }
-
-    /// Only a final extend shortens a lease: it sets the lease to exactly `ttl_ms` from now. So a delayed request with
-    /// a short ttl never takes away what the holder got since then.
-    fn extend(&mut self, resource: &Resource, owner: &Owner, hold: HoldId, (ttl_ms, is_final): (u64, bool)) -> Outcome {
-        let is_uncertain = self.is_uncertain(hold == HoldId::Any);
-        let holds = self.holds.of(resource.as_str());
-        let meant = holds.iter().find(|held| !is_uncertain && held.is_meant(owner, hold));
-        let Some(&Hold {
-            slot,
-            fencing_token,
-            lease_end: earlier,
-            ..
-        }) = meant
-        else {
-            return match holds.is_empty() {
-                true => Outcome::LockDoesNotExist,
-                false => Outcome::InvalidOwner,
-            };
-        };
-        let lease_end = self.now.after(ttl_ms);
-        let lease_end = if is_final { lease_end } else { lease_end.max(earlier) };
-        self.set_lease_end(resource, slot, lease_end, true);
-        if is_final {
-            self.holds.skip_delay(resource, slot);
-        }
-        if hold == HoldId::Any {
-            let hold = self.holds.get(resource, slot).expect("it was just extended").clone();
-            self.report(EventKind::Extended, resource, &hold);
-        }
-        Outcome::Extended {
-            fencing_token,
-            expires_in_ms: self.now.until(lease_end),
-            waiters: self.waiters.of(resource.as_str()),
-        }
-    }
-
-    fn keep_alive(&mut self, holds: &[(Resource, FencingToken)], ttl_ms: u64) -> Outcome {
-        let lease_end = self.now.after(ttl_ms);
-        let (mut lost, mut wanted) = (Vec::new(), Vec::new());
-        for (place, (resource, fencing_token)) in holds.iter().enumerate() {
-            let mut all = self.holds.of(resource.as_str()).iter();
-            let Some(hold) = all.find(|hold| hold.fencing_token == *fencing_token && !hold.is_lost) else {
-                lost.push(place);
-                continue;
-            };
-            let (slot, lease_end) = (hold.slot, hold.lease_end.max(lease_end));
-            self.set_lease_end(resource, slot, lease_end, true);
-            let waiters = self.waiters.of(resource.as_str());
-            wanted.extend((waiters > 0).then_some((place, waiters)));
-        }
-        Outcome::KeptAlive {
-            lost,
-            wanted,
-            failed: Vec::new(),
-        }
-    }
-
-    fn set_lease_end(&mut self, resource: &Resource, slot: Slot, lease_end: LogTime, confirms: bool) {
-        self.holds.set_lease_end(resource, slot, lease_end, confirms);
-        self.changed.entry((resource.clone(), slot)).or_insert(true);
     }
 
     /// This is also true for a ttl of zero: such requests are refused earlier, and here such a lease would end with the

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use super::by_session::BySession;
 use super::command::HoldId;
 use super::holds::{Change, OwnerChanges};
 use crate::limits;
@@ -81,6 +82,7 @@ pub(super) struct Waiters {
     lengths: BTreeMap<Resource, u64>,
     by_acquisition: BTreeMap<(Resource, Owner, AcquisitionId), Turn>,
     by_lease_end: BTreeSet<(LogTime, Turn)>,
+    pub by_session: BySession<Turn>,
     bytes: usize,
     /// The owners that began or ended to wait.
     pub owner_changes: OwnerChanges,
@@ -105,6 +107,7 @@ impl Waiters {
         assert!(self.admits(turn, &waiter), "an acquisition waits once");
         self.lines.insert((waiter.resource.clone(), turn));
         *self.lengths.entry(waiter.resource.clone()).or_default() += 1;
+        self.by_session.insert(&waiter.owner, || turn);
         self.by_acquisition.insert(waiter.key(), turn);
         self.by_lease_end.insert((waiter.lease_end, turn));
         self.bytes += cost(&waiter.resource, &waiter.owner, &waiter.info);
@@ -190,6 +193,7 @@ impl Waiters {
         if *length == 0 {
             self.lengths.remove(&waiter.resource);
         }
+        self.by_session.remove(&waiter.owner, || turn);
         self.by_acquisition.remove(&waiter.key());
         self.bytes -= cost(&waiter.resource, &waiter.owner, &waiter.info);
         self.owner_changes.add(&waiter.owner, Change::Ended);

@@ -1,4 +1,4 @@
-//! The production network: frames over gRPC client streams.
+//! The production network: frames over gRPC client streams, and the requests of clients that other nodes forward.
 //!
 //! A frame as encoded by [`crate::wire`] is the gRPC message itself. The receiver replies to a stream only to end it.
 //! Invalid bytes end their stream or connection, never the listener. This module does not decode frames, and connects
@@ -9,7 +9,8 @@ mod receive;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::fmt;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Request;
+use tonic::body::Body;
 use tonic::transport::{Channel, Endpoint, Server};
 
 use crate::clock::BoxFuture;
@@ -26,7 +28,7 @@ use crate::limits;
 use crate::server::{self, Bounds, describe, descriptors_max};
 use crate::wire::decode_refusal;
 use codec::RawCodec;
-use receive::FrameService;
+use receive::{FrameService, PeerService};
 
 /// The only method of the service.
 const FRAMES_PATH: &str = "/kapu.v1.RaftService/Frames";
@@ -42,9 +44,33 @@ const STREAM_WINDOW: u32 = 2 * limits::FRAME_BYTES_MAX as u32;
 /// The flow control window of a connection.
 const CONNECTION_WINDOW: u32 = 2 * STREAM_WINDOW;
 
-/// gRPC over TCP.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct GrpcNetwork;
+/// Executes the requests of clients that other nodes forward to this one.
+pub trait ForwardedRequests: Send + Sync {
+    /// Answers a gRPC call.
+    fn answer(&self, request: http::Request<Body>) -> BoxFuture<'static, http::Response<Body>>;
+}
+
+/// Set when the node serves clients.
+type Forwarded = Arc<OnceLock<Arc<dyn ForwardedRequests>>>;
+
+/// gRPC over TCP. Clones serve the same requests.
+#[derive(Clone, Default)]
+pub struct GrpcNetwork {
+    forwarded: Forwarded,
+}
+
+impl fmt::Debug for GrpcNetwork {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GrpcNetwork").finish_non_exhaustive()
+    }
+}
+
+impl GrpcNetwork {
+    /// Executes the requests that other nodes forward to this one, from now on. Only the first call has an effect.
+    pub fn serve_forwarded(&self, requests: Arc<dyn ForwardedRequests>) {
+        let _ = self.forwarded.set(requests);
+    }
+}
 
 impl Network for GrpcNetwork {
     fn dial(&self, address: String) -> BoxFuture<'static, Result<Box<dyn FrameSink>, NetworkError>> {
@@ -69,21 +95,30 @@ impl Network for GrpcNetwork {
         handler: Arc<dyn FrameHandler>,
         stop: BoxFuture<'static, ()>,
     ) -> BoxFuture<'static, Result<BoxFuture<'static, ()>, NetworkError>> {
+        let forwarded = Arc::clone(&self.forwarded);
         Box::pin(async move {
             let listener = server::bind(&address).await?;
-            Ok(Box::pin(serve_frames(listener, handler, stop)) as BoxFuture<'static, ()>)
+            Ok(Box::pin(serve(listener, handler, forwarded, stop)) as BoxFuture<'static, ()>)
         })
     }
 }
 
-async fn serve_frames(listener: TcpListener, handler: Arc<dyn FrameHandler>, stop: BoxFuture<'static, ()>) {
+async fn serve(
+    listener: TcpListener,
+    handler: Arc<dyn FrameHandler>,
+    forwarded: Forwarded,
+    stop: BoxFuture<'static, ()>,
+) {
     let server = Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .http2_keepalive_interval(Some(KEEP_ALIVE))
         .http2_keepalive_timeout(Some(KEEP_ALIVE));
     let bounds = Bounds::for_peers(limits::peer_connections(descriptors_max()));
-    let service = |stopped| FrameService { handler, stopped };
+    let service = |stopped| PeerService {
+        frames: FrameService { handler, stopped },
+        forwarded,
+    };
     server::serve(server, listener, bounds, service, stop).await;
 }
 

@@ -25,6 +25,11 @@ impl NodeHandle {
             AdminRequest::Remove(node, RemovalStep::Begin) => self.command(MapCommand::Remove { id: node }).await,
             AdminRequest::Remove(node, RemovalStep::Watch) => self.watch_removal(node).await,
             AdminRequest::Remove(node, RemovalStep::Cancel) => self.command(MapCommand::Keep { id: node }).await,
+            AdminRequest::Status(node) if node == self.id() => Ok(AdminReply::Status(Box::new(self.status()))),
+            AdminRequest::Status(node) => Err(AdminError::Unreachable(format!(
+                "node {} cannot reach node {node}",
+                self.id()
+            ))),
             AdminRequest::TransferLeader(partition, to) => self.transfer_leader(partition, to).await,
         }
     }

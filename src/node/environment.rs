@@ -23,7 +23,15 @@ impl Env {
     /// # Errors
     /// If the system cannot provide random numbers.
     pub fn system(data_dir: &Path) -> io::Result<Self> {
-        here(Arc::new(GrpcNetwork), Arc::new(FileDisk::new(data_dir)))
+        Self::system_with(GrpcNetwork::default(), data_dir)
+    }
+
+    /// The same with this network, to serve requests that other nodes forward: see [`GrpcNetwork::serve_forwarded`].
+    ///
+    /// # Errors
+    /// As [`Env::system`].
+    pub fn system_with(network: GrpcNetwork, data_dir: &Path) -> io::Result<Self> {
+        here(Arc::new(network), Arc::new(FileDisk::new(data_dir)))
     }
 
     /// The same with a network and an empty disk in memory. Clones share the disk, so a stopped node can be started

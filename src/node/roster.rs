@@ -121,6 +121,17 @@ impl NodeRoster {
         self.peers.set(&addresses);
     }
 
+    /// The most likely address of another node.
+    #[must_use]
+    pub fn peer_address(&self, node: NodeId) -> Option<String> {
+        let state = self.lock();
+        let reported = state.reported.get(&node).map(|said| said.peer_address.clone());
+        reported.or_else(|| {
+            let mut addresses = state.addresses(&self.configured, &self.others).remove(&node)?;
+            (!addresses.is_empty()).then(|| addresses.remove(0))
+        })
+    }
+
     /// All members of all partitions with their addresses, including this node.
     #[must_use]
     pub fn members(&self) -> BTreeMap<NodeId, Member> {

@@ -12,6 +12,48 @@ use crate::storage::PeerLife;
 use crate::types::{NodeId, PartitionId};
 
 impl NodeHandle {
+    /// This node's id.
+    #[must_use]
+    pub fn id(&self) -> NodeId {
+        self.0.config.node_id
+    }
+
+    /// The address at which this node connects to `peer` first; `None` if it is not known.
+    #[must_use]
+    pub fn peer_address(&self, peer: NodeId) -> Option<String> {
+        self.0.roster.peer_address(peer)
+    }
+
+    /// The address at which `peer` serves clients; `None` if it is not known.
+    #[must_use]
+    pub fn client_address(&self, peer: NodeId) -> Option<String> {
+        self.0.inbound.address(peer)
+    }
+
+    /// The leader of a partition, if the replica of this node knows one.
+    #[must_use]
+    pub fn leader(&self, partition: PartitionId) -> Option<NodeId> {
+        *self.0.partitions.get(partition.0 as usize)?.leader.borrow()
+    }
+
+    /// Waits until the replica of this node learns of a new leader that is not `old`. That may never happen.
+    pub async fn wait_for_other_leader(&self, partition: PartitionId, old: NodeId) {
+        if let Some(view) = self.0.partitions.get(partition.0 as usize) {
+            let (mut leader, before) = (view.leader.clone(), self.leader(partition));
+            let is_new = |leader: &Option<NodeId>| ![None, before, Some(old)].contains(leader);
+            if leader.wait_for(is_new).await.is_ok() {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// Whether the node has stopped to accept requests.
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        self.0.failure.is_closed()
+    }
+
     /// This node's id, peer address and priority.
     #[must_use]
     pub fn own_address(&self) -> (NodeId, String, u8) {

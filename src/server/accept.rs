@@ -1,4 +1,4 @@
-//! The accept loop of both ports: limits the number of connections, and closes those that do not start HTTP/2.
+//! The accept loop of both ports: limits the number of connections, and closes those that do not start HTTP.
 //!
 //! Connections of clients must not use up the file descriptors that this node needs for its peers and files. Otherwise
 //! it would lose its leader, and a restart would not help, because clients reconnect faster than peers. So each port
@@ -25,7 +25,7 @@ use crate::limits;
 const PAUSE: Duration = Duration::from_millis(100);
 /// The minimum interval between two warnings about a full port.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
-/// The length of the HTTP/2 connection preface.
+/// The length of the HTTP/2 connection preface. A request of HTTP/1.1 is longer.
 const PREFACE_BYTES: usize = 24;
 
 /// The limit of open file descriptors of this process.
@@ -131,8 +131,8 @@ impl Reports {
 
 /// A connection that counts towards the limit of its port.
 ///
-/// Reads fail if the other side does not start HTTP/2 in time, and at the port for peers also if no valid frame arrives
-/// in time. After that, HTTP/2 keep-alive checks the connection.
+/// Reads fail if the other side does not start HTTP in time, and at the port for peers also if no valid frame arrives
+/// in time. After that, HTTP/2 keep-alive checks the connection; with HTTP/1.1, each request must begin within 30 s.
 pub struct Connection {
     stream: TcpStream,
     introduction: Introduction,

@@ -51,13 +51,6 @@ impl LockHandle {
         Ok(())
     }
 
-    /// Whether this node knows its cluster. If so, a request that [`LockHandle::check_cluster`] accepts will always be
-    /// accepted.
-    #[must_use]
-    pub fn knows_cluster(&self) -> bool {
-        self.0.cluster().is_some()
-    }
-
     /// Sends a request to its partition, for a caller that waits for `timeout` from now. Never blocks. `reply` is
     /// called exactly once.
     pub fn submit(&self, request: Request, timeout: Duration, reply: OutcomeCallback) {
@@ -119,9 +112,17 @@ impl LockHandle {
     /// # Errors
     /// [`RequestError`] if there is no outcome.
     pub async fn request(&self, request: Request) -> Result<Outcome, RequestError> {
+        self.request_within(request, Duration::MAX).await
+    }
+
+    /// The same for a caller that waits for `timeout`.
+    ///
+    /// # Errors
+    /// As [`LockHandle::request`].
+    pub async fn request_within(&self, request: Request, timeout: Duration) -> Result<Outcome, RequestError> {
         let (sender, receiver) = oneshot::channel();
         let reply = Box::new(move |result| drop(sender.send(result)));
-        self.submit(request, Duration::MAX, reply);
+        self.submit(request, timeout, reply);
         receiver.await.unwrap_or(Err(RequestError::Unknown(
             "the node stopped before the outcome was known",
         )))

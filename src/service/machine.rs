@@ -74,6 +74,18 @@ impl LockMachine {
         waiters + joining >= waiters_max
     }
 
+    /// Whether `command` is a request for a lock, and its owner is a session at its limit.
+    fn joins_full_session(&self, command: &[u8]) -> bool {
+        let is_full = |session: &str| self.table.session_locks(session) >= limits::SESSION_LOCKS_MAX;
+        if !self.table.has_session_locks() {
+            return false;
+        }
+        let Some(Command::Lock(wanted)) = decode(command) else {
+            return false;
+        };
+        wanted.owner.session().is_some_and(is_full)
+    }
+
     /// After each change of the table: answers the callers that have waited, reports the events, and counts the owners.
     fn finish(&mut self, out: &mut Outbox) {
         self.table.take_events().for_each(|event| out.event(event));
@@ -134,7 +146,8 @@ impl StateMachine for LockMachine {
     /// extend and unlock.
     fn admit(&self, command: &[u8], earlier: &VecDeque<Bytes>, bytes_left: usize) -> Result<Growth, Full> {
         let is_line_full = self.joins_full_line(command, earlier);
-        if !is_line_full && self.limits.owners.is_none() && bytes_left > ROOM_AMPLE_BYTES {
+        let is_session_full = self.joins_full_session(command);
+        if !is_line_full && !is_session_full && self.limits.owners.is_none() && bytes_left > ROOM_AMPLE_BYTES {
             return Ok((limits::WAITER_COST_BYTES + 2 * command.len()).into());
         }
         let command = decode(command);
@@ -145,6 +158,9 @@ impl StateMachine for LockMachine {
         };
         if is_line_full {
             return Err(Full::Line(self.limits.waiters_max.get() as u64));
+        }
+        if is_session_full {
+            return Err(Full::Session(limits::SESSION_LOCKS_MAX as u64));
         }
         if bytes > bytes_left {
             return Err(Full::Node(self.limits.bytes_max as u64));

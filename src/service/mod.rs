@@ -3,6 +3,7 @@
 //! It uses only the public interface of [`crate::node`]. It encodes commands, and uses the resource
 //! as the key that selects the partition. The rules of locking are in [`crate::lock`].
 
+mod forward;
 mod handle;
 mod keep_alive;
 mod machine;
@@ -13,6 +14,7 @@ mod tests;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
+pub use forward::{Forwarder, TIMEOUT_DEFAULT};
 pub use handle::{LockHandle, OutcomeCallback};
 
 use crate::config::NodeConfig;

@@ -32,6 +32,7 @@ pub(super) fn encode_failure(error: &RequestError) -> pb::Failure {
                 Full::Node(limit) => (Code::NodeFull, limit),
                 Full::Owner(limit) => (Code::OwnerFull, limit),
                 Full::Line(limit) => (Code::LineFull, limit),
+                Full::Session(limit) => (Code::SessionFull, limit),
                 Full::Watchers(limit) => (Code::WatchersFull, limit),
             };
             failure.limit = limit;
@@ -90,6 +91,7 @@ pub(super) fn decode_failure(failure: &pb::Failure) -> Result<RequestError, Deco
         Code::NodeFull => Full::Node(failure.limit).into(),
         Code::OwnerFull => Full::Owner(failure.limit).into(),
         Code::LineFull => Full::Line(failure.limit).into(),
+        Code::SessionFull => Full::Session(failure.limit).into(),
         Code::WatchersFull => Full::Watchers(failure.limit).into(),
         Code::OtherCluster => RequestError::OtherCluster(ClusterId(failure.cluster_id)),
         Code::Expired => RequestError::Expired,

@@ -22,6 +22,8 @@ const UNLOCK: u64 = pb::CommandKind::Unlock as u64;
 const SUCCEED: u64 = pb::CommandKind::Succeed as u64;
 const KEEP_ALIVE: u64 = pb::CommandKind::KeepAlive as u64;
 const FORCE_RELEASE: u64 = pb::CommandKind::ForceRelease as u64;
+const LEAVE: u64 = pb::CommandKind::Leave as u64;
+const SET_INFO: u64 = pb::CommandKind::SetInfo as u64;
 
 /// An entry in the log of a lock partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,15 +53,24 @@ pub fn encode_succession(succession: &Succession) -> Bytes {
 pub fn encode_command(command: &Command) -> Bytes {
     let resource = || Value::Bytes(command.resource().as_str().as_bytes());
     match command {
-        Command::Lock(wanted) => writer::message(&[
-            (1, Value::Varint(if wanted.waits { LOCK } else { TRY_LOCK })),
+        Command::Lock(wanted) => encode_lock(wanted),
+        Command::Leave { owner, acquisition, .. } => writer::message(&[
+            (1, Value::Varint(LEAVE)),
             (2, resource()),
-            (3, Value::Bytes(wanted.owner.as_bytes())),
-            (4, Value::Varint(wanted.ttl_ms)),
-            (5, Value::Fixed64(wanted.acquisition.0)),
-            (9, Value::Varint(permits_to_part(wanted.permits).into())),
-            (10, Value::Bytes(wanted.info.as_str().as_bytes())),
-            (12, Value::Varint(wanted.lock_delay_ms.into())),
+            (3, Value::Bytes(owner.as_bytes())),
+            (5, Value::Fixed64(acquisition.0)),
+        ]),
+        Command::SetInfo {
+            owner,
+            fencing_token,
+            info,
+            ..
+        } => writer::message(&[
+            (1, Value::Varint(SET_INFO)),
+            (2, resource()),
+            (3, Value::Bytes(owner.as_bytes())),
+            (6, Value::Varint(fencing_token.0)),
+            (10, Value::Bytes(info.as_str().as_bytes())),
         ]),
         Command::Extend {
             owner,
@@ -89,12 +100,7 @@ pub fn encode_command(command: &Command) -> Bytes {
                 (6, Value::Varint(fencing_token)),
             ])
         }
-        Command::KeepAlive { holds, ttl_ms } => {
-            let holds: Vec<_> = holds.iter().map(encode_hold).collect();
-            let mut fields = vec![(1, Value::Varint(KEEP_ALIVE)), (4, Value::Varint(*ttl_ms))];
-            fields.extend(holds.iter().map(|hold| (11, Value::Bytes(hold))));
-            writer::message(&fields)
-        }
+        Command::KeepAlive { holds, ttl_ms } => encode_keep_alive(holds, *ttl_ms),
         Command::ForceRelease {
             fencing_token,
             skips_delay,
@@ -106,6 +112,26 @@ pub fn encode_command(command: &Command) -> Bytes {
             (13, Value::Varint((*skips_delay).into())),
         ]),
     }
+}
+
+fn encode_lock(wanted: &Acquire) -> Bytes {
+    writer::message(&[
+        (1, Value::Varint(if wanted.waits { LOCK } else { TRY_LOCK })),
+        (2, Value::Bytes(wanted.resource.as_str().as_bytes())),
+        (3, Value::Bytes(wanted.owner.as_bytes())),
+        (4, Value::Varint(wanted.ttl_ms)),
+        (5, Value::Fixed64(wanted.acquisition.0)),
+        (9, Value::Varint(permits_to_part(wanted.permits).into())),
+        (10, Value::Bytes(wanted.info.as_str().as_bytes())),
+        (12, Value::Varint(wanted.lock_delay_ms.into())),
+    ])
+}
+
+fn encode_keep_alive(holds: &[(Resource, FencingToken)], ttl_ms: u64) -> Bytes {
+    let holds: Vec<_> = holds.iter().map(encode_hold).collect();
+    let mut fields = vec![(1, Value::Varint(KEEP_ALIVE)), (4, Value::Varint(ttl_ms))];
+    fields.extend(holds.iter().map(|hold| (11, Value::Bytes(hold))));
+    writer::message(&fields)
 }
 
 fn encode_hold((resource, fencing_token): &(Resource, FencingToken)) -> Bytes {
@@ -141,7 +167,7 @@ pub fn may_affect(command: &[u8], name: &str, owner: &Owner) -> bool {
     match parts() {
         Some((KEEP_ALIVE, ..)) => false,
         Some((TRY_LOCK | LOCK, other, by)) => other == Some(name.as_bytes()) && by == Some(owner.as_bytes()),
-        Some((EXTEND | UNLOCK | FORCE_RELEASE, other, _)) => other == Some(name.as_bytes()),
+        Some((EXTEND | UNLOCK | FORCE_RELEASE | LEAVE | SET_INFO, other, _)) => other == Some(name.as_bytes()),
         _ => true,
     }
 }
@@ -151,74 +177,112 @@ pub fn may_affect(command: &[u8], name: &str, owner: &Owner) -> bool {
 /// # Errors
 /// [`DecodeError`] if the bytes are not a command, or if a name, an owner or a ttl is invalid.
 pub fn decode_logged(bytes: &[u8]) -> Result<Logged, DecodeError> {
-    let (mut kind, mut resource, mut owner, mut ttl_ms) = (0, "", &[][..], 0);
-    let (mut acquisition, mut fencing_token, mut tokens_skipped, mut ends_pause) = (0, 0, 0, 0);
-    let (mut permits, mut info, mut lock_delay_ms, mut skips_delay, mut holds) = (0, "", 0, 0, Vec::new());
-    let mut fields = Fields::of(bytes);
-    while let Some(field) = fields.read()? {
-        match field.number {
-            1 => kind = field.varint()?,
-            2 => resource = field.text()?,
-            3 => owner = field.bytes()?,
-            4 => ttl_ms = field.varint()?,
-            5 => acquisition = field.fixed64()?,
-            6 => fencing_token = field.varint()?,
-            7 => tokens_skipped = field.varint()?,
-            8 => ends_pause = field.varint()?,
-            9 => permits = field.varint()?,
-            10 => info = field.text()?,
-            11 => holds.push(decode_hold(field.bytes()?)?),
-            12 => lock_delay_ms = field.varint()?,
-            13 => skips_delay = field.varint()?,
-            _ => {}
-        }
+    let parts = Parts::read(bytes)?;
+    if parts.kind != SUCCEED {
+        return parts.into_command().map(Logged::Command);
     }
-    if kind == SUCCEED {
-        return Ok(Logged::Succession(Succession {
-            first_token: FencingToken(fencing_token),
-            tokens_skipped,
-            pause_ms: ttl_ms,
-            ends_pause: ends_pause != 0,
-        }));
-    }
-    if kind == KEEP_ALIVE {
-        let ttl_ms = check_ttl(ttl_ms)?;
-        return match holds.is_empty() {
-            true => Err(DecodeError::Missing("the hold")),
-            false => Ok(Logged::Command(Command::KeepAlive { holds, ttl_ms })),
-        };
-    }
-    let resource = Resource::new(resource)?;
-    if kind == FORCE_RELEASE {
-        return Ok(Logged::Command(Command::ForceRelease {
-            resource,
-            fencing_token: FencingToken(fencing_token),
-            skips_delay: skips_delay != 0,
-        }));
-    }
-    let owner = Owner::new(owner)?;
-    let hold = hold_from_parts(fencing_token, acquisition);
-    Ok(Logged::Command(match kind {
-        TRY_LOCK | LOCK => Command::Lock(Acquire {
-            resource,
-            owner,
-            acquisition: AcquisitionId(acquisition),
-            ttl_ms: check_ttl(ttl_ms)?,
-            permits: check_permits(u32::try_from(permits).unwrap_or(u32::MAX))?,
-            info: Info::new(info)?,
-            lock_delay_ms: check_lock_delay(u32::try_from(lock_delay_ms).unwrap_or(u32::MAX))?,
-            waits: kind == LOCK,
-        }),
-        EXTEND => Command::Extend {
-            resource,
-            owner,
-            ttl_ms: check_ttl(ttl_ms)?,
-            hold,
-            is_final: skips_delay != 0, // `ForceRelease` uses this field, too
-        },
-        UNLOCK => Command::Unlock { resource, owner, hold },
-        _ => return Err(DecodeError::Missing("a known kind of command")),
+    Ok(Logged::Succession(Succession {
+        first_token: FencingToken(parts.fencing_token),
+        tokens_skipped: parts.tokens_skipped,
+        pause_ms: parts.ttl_ms,
+        ends_pause: parts.ends_pause,
     }))
+}
+
+/// The fields of an encoded command, before they are validated.
+#[derive(Default)]
+struct Parts<'a> {
+    kind: u64,
+    resource: &'a str,
+    owner: &'a [u8],
+    ttl_ms: u64,
+    acquisition: u64,
+    fencing_token: u64,
+    tokens_skipped: u64,
+    ends_pause: bool,
+    permits: u64,
+    info: &'a str,
+    holds: Vec<(Resource, FencingToken)>,
+    lock_delay_ms: u64,
+    skips_delay: bool,
+}
+
+impl<'a> Parts<'a> {
+    fn read(bytes: &'a [u8]) -> Result<Self, DecodeError> {
+        let (mut parts, mut fields) = (Self::default(), Fields::of(bytes));
+        while let Some(field) = fields.read()? {
+            match field.number {
+                1 => parts.kind = field.varint()?,
+                2 => parts.resource = field.text()?,
+                3 => parts.owner = field.bytes()?,
+                4 => parts.ttl_ms = field.varint()?,
+                5 => parts.acquisition = field.fixed64()?,
+                6 => parts.fencing_token = field.varint()?,
+                7 => parts.tokens_skipped = field.varint()?,
+                8 => parts.ends_pause = field.varint()? != 0,
+                9 => parts.permits = field.varint()?,
+                10 => parts.info = field.text()?,
+                11 => parts.holds.push(decode_hold(field.bytes()?)?),
+                12 => parts.lock_delay_ms = field.varint()?,
+                13 => parts.skips_delay = field.varint()? != 0,
+                _ => {}
+            }
+        }
+        Ok(parts)
+    }
+
+    fn into_command(self) -> Result<Command, DecodeError> {
+        if self.kind == KEEP_ALIVE {
+            let (holds, ttl_ms) = (self.holds, check_ttl(self.ttl_ms)?);
+            return match holds.is_empty() {
+                true => Err(DecodeError::Missing("the hold")),
+                false => Ok(Command::KeepAlive { holds, ttl_ms }),
+            };
+        }
+        let resource = Resource::new(self.resource)?;
+        let (fencing_token, acquisition) = (FencingToken(self.fencing_token), AcquisitionId(self.acquisition));
+        if self.kind == FORCE_RELEASE {
+            return Ok(Command::ForceRelease {
+                resource,
+                fencing_token,
+                skips_delay: self.skips_delay,
+            });
+        }
+        let owner = Owner::new(self.owner)?;
+        let hold = hold_from_parts(self.fencing_token, self.acquisition);
+        Ok(match self.kind {
+            TRY_LOCK | LOCK => Command::Lock(Acquire {
+                resource,
+                owner,
+                acquisition,
+                ttl_ms: check_ttl(self.ttl_ms)?,
+                permits: check_permits(u32::try_from(self.permits).unwrap_or(u32::MAX))?,
+                info: Info::new(self.info)?,
+                lock_delay_ms: check_lock_delay(u32::try_from(self.lock_delay_ms).unwrap_or(u32::MAX))?,
+                waits: self.kind == LOCK,
+            }),
+            EXTEND => Command::Extend {
+                resource,
+                owner,
+                ttl_ms: check_ttl(self.ttl_ms)?,
+                hold,
+                is_final: self.skips_delay, // `ForceRelease` uses this field, too
+            },
+            UNLOCK => Command::Unlock { resource, owner, hold },
+            LEAVE => Command::Leave {
+                resource,
+                owner,
+                acquisition,
+            },
+            SET_INFO => Command::SetInfo {
+                resource,
+                owner,
+                fencing_token,
+                info: Info::new(self.info)?,
+            },
+            _ => return Err(DecodeError::Missing("a known kind of command")),
+        })
+    }
 }
 
 fn decode_hold(bytes: &[u8]) -> Result<(Resource, FencingToken), DecodeError> {

@@ -37,6 +37,9 @@ pub use status::{decode_status, encode_status};
 
 use crate::types::InvalidInput;
 
+/// The first part of the path of requests that a node forwards to the peer port of another one.
+pub const FORWARDED_PATH: &str = "/forwarded";
+
 /// The types that prost and tonic generate from `proto/kapu/v1`. `cargo run -p kapu-proto-generator` writes them.
 #[expect(missing_docs, clippy::all, reason = "generated; the comments are in the proto files")]
 pub mod pb {

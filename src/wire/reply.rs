@@ -19,6 +19,7 @@ pub fn encode_reply(id: u64, result: &Result<Outcome, RequestError>) -> pb::Pipe
     pb::PipelineReply {
         id,
         result: Some(result),
+        leader_address: String::new(),
     }
 }
 
@@ -33,6 +34,7 @@ pub fn encode_forced_release(forced: &ForcedRelease) -> pb::PipelineReply {
     pb::PipelineReply {
         id: 0,
         result: Some(PbResult::ForcedRelease(forced)),
+        leader_address: String::new(),
     }
 }
 
@@ -230,6 +232,7 @@ fn encode_event(seen: &WatchedEvent, cluster: ClusterId) -> pb::LockEvent {
         EventKind::Released => Kind::Released,
         EventKind::Expired => Kind::Expired,
         EventKind::Forced => Kind::Forced,
+        EventKind::Updated => Kind::Updated,
     };
     pb::LockEvent {
         kind: kind.into(),
@@ -256,6 +259,7 @@ fn decode_event(event: &pb::LockEvent) -> Result<WatchedEvent, DecodeError> {
         Kind::Released => EventKind::Released,
         Kind::Expired => EventKind::Expired,
         Kind::Forced => EventKind::Forced,
+        Kind::Updated => EventKind::Updated,
     };
     Ok(WatchedEvent {
         revision: required(event.revision)?.revision,

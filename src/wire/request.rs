@@ -59,6 +59,31 @@ impl TryFrom<pb::UnlockRequest> for Request {
     }
 }
 
+impl TryFrom<pb::LeaveRequest> for Request {
+    type Error = InvalidInput;
+
+    fn try_from(request: pb::LeaveRequest) -> Result<Self, InvalidInput> {
+        Ok(Self::Command(Command::Leave {
+            resource: Resource::new(&request.resource)?,
+            owner: Owner::new(&request.owner)?,
+            acquisition: AcquisitionId(request.acquisition),
+        }))
+    }
+}
+
+impl TryFrom<pb::SetInfoRequest> for Request {
+    type Error = InvalidInput;
+
+    fn try_from(request: pb::SetInfoRequest) -> Result<Self, InvalidInput> {
+        Ok(Self::Command(Command::SetInfo {
+            resource: Resource::new(&request.resource)?,
+            owner: Owner::new(&request.owner)?,
+            fencing_token: FencingToken(request.fencing_token),
+            info: Info::new(&request.info)?,
+        }))
+    }
+}
+
 impl TryFrom<pb::GetRequest> for Request {
     type Error = InvalidInput;
 
@@ -146,6 +171,8 @@ pub fn decode_operation(operation: Operation) -> Result<Request, InvalidInput> {
         Operation::Lock(operation) => Acquire::try_from(operation).map(|wanted| wanted.waiting().into()),
         Operation::Extend(operation) => operation.try_into(),
         Operation::Unlock(operation) => operation.try_into(),
+        Operation::Leave(operation) => operation.try_into(),
+        Operation::SetInfo(operation) => operation.try_into(),
         Operation::Get(operation) => operation.try_into(),
         Operation::KeepAlive(operation) => operation.try_into(),
         Operation::ForceRelease(operation) => operation.try_into(),
@@ -179,6 +206,7 @@ pub fn encode_request(id: u64, request: &Request, timeout: Duration) -> pb::Pipe
         id,
         operation: Some(encode_operation(request)),
         cluster_id: 0,
+        forward: false,
         timeout_ms: match timeout {
             Duration::MAX => 0,
             // Zero would mean no timeout.
@@ -188,65 +216,10 @@ pub fn encode_request(id: u64, request: &Request, timeout: Duration) -> pb::Pipe
 }
 
 fn encode_operation(request: &Request) -> Operation {
-    let name = |resource: &Resource| resource.as_str().to_owned();
-    let bytes = |owner: &Owner| owner.as_bytes().to_vec().into();
     match request {
-        Request::Command(Command::Lock(wanted)) => {
-            let operation = match wanted.waits {
-                true => Operation::Lock,
-                false => Operation::TryLock,
-            };
-            operation(pb::LockRequest {
-                resource: name(&wanted.resource),
-                owner: bytes(&wanted.owner),
-                ttl_ms: wanted.ttl_ms,
-                acquisition: wanted.acquisition.0,
-                permits: permits_to_part(wanted.permits),
-                info: wanted.info.as_str().to_owned(),
-                lock_delay_ms: wanted.lock_delay_ms,
-            })
-        }
-        Request::Command(Command::Extend {
-            resource,
-            owner,
-            ttl_ms,
-            hold,
-            is_final,
-        }) => {
-            let (fencing_token, acquisition) = hold_to_parts(*hold);
-            Operation::Extend(pb::ExtendRequest {
-                resource: name(resource),
-                owner: bytes(owner),
-                ttl_ms: *ttl_ms,
-                fencing_token,
-                acquisition,
-                is_final: *is_final,
-            })
-        }
-        Request::Command(Command::Unlock { resource, owner, hold }) => {
-            let (fencing_token, acquisition) = hold_to_parts(*hold);
-            Operation::Unlock(pb::UnlockRequest {
-                resource: name(resource),
-                owner: bytes(owner),
-                fencing_token,
-                acquisition,
-            })
-        }
-        Request::Command(Command::KeepAlive { holds, ttl_ms }) => Operation::KeepAlive(pb::KeepAliveRequest {
-            ttl_ms: *ttl_ms,
-            holds: holds.iter().map(hold_reference).collect(),
-        }),
-        Request::Command(Command::ForceRelease {
-            resource,
-            fencing_token,
-            skips_delay,
-        }) => Operation::ForceRelease(pb::ForceReleaseRequest {
-            resource: name(resource),
-            fencing_token: fencing_token.0,
-            skips_delay: *skips_delay,
-        }),
+        Request::Command(command) => encode_command(command),
         Request::Query(Query::Get { resource }) => Operation::Get(pb::GetRequest {
-            resource: name(resource),
+            resource: resource.as_str().to_owned(),
         }),
         Request::Query(Query::List { partition, range }) => Operation::List(encode_list(*partition, range)),
         Request::Watch(watch) => Operation::Watch(pb::WatchRequest {
@@ -254,6 +227,82 @@ fn encode_operation(request: &Request) -> Operation {
             prefix: watch.prefix.clone(),
             after: watch.after.map(encode_bookmark),
         }),
+    }
+}
+
+fn encode_command(command: &Command) -> Operation {
+    let name = || command.resource().as_str().to_owned();
+    let bytes = |owner: &Owner| owner.as_bytes().to_vec().into();
+    match command {
+        Command::Lock(wanted) if wanted.waits => Operation::Lock(encode_acquire(wanted)),
+        Command::Lock(wanted) => Operation::TryLock(encode_acquire(wanted)),
+        Command::Extend {
+            owner,
+            ttl_ms,
+            hold,
+            is_final,
+            ..
+        } => {
+            let (fencing_token, acquisition) = hold_to_parts(*hold);
+            Operation::Extend(pb::ExtendRequest {
+                resource: name(),
+                owner: bytes(owner),
+                ttl_ms: *ttl_ms,
+                fencing_token,
+                acquisition,
+                is_final: *is_final,
+            })
+        }
+        Command::Unlock { owner, hold, .. } => {
+            let (fencing_token, acquisition) = hold_to_parts(*hold);
+            Operation::Unlock(pb::UnlockRequest {
+                resource: name(),
+                owner: bytes(owner),
+                fencing_token,
+                acquisition,
+            })
+        }
+        Command::Leave { owner, acquisition, .. } => Operation::Leave(pb::LeaveRequest {
+            resource: name(),
+            owner: bytes(owner),
+            acquisition: acquisition.0,
+        }),
+        Command::SetInfo {
+            owner,
+            fencing_token,
+            info,
+            ..
+        } => Operation::SetInfo(pb::SetInfoRequest {
+            resource: name(),
+            owner: bytes(owner),
+            fencing_token: fencing_token.0,
+            info: info.as_str().to_owned(),
+        }),
+        Command::KeepAlive { holds, ttl_ms } => Operation::KeepAlive(pb::KeepAliveRequest {
+            ttl_ms: *ttl_ms,
+            holds: holds.iter().map(hold_reference).collect(),
+        }),
+        Command::ForceRelease {
+            fencing_token,
+            skips_delay,
+            ..
+        } => Operation::ForceRelease(pb::ForceReleaseRequest {
+            resource: name(),
+            fencing_token: fencing_token.0,
+            skips_delay: *skips_delay,
+        }),
+    }
+}
+
+fn encode_acquire(wanted: &Acquire) -> pb::LockRequest {
+    pb::LockRequest {
+        resource: wanted.resource.as_str().to_owned(),
+        owner: wanted.owner.as_bytes().to_vec().into(),
+        ttl_ms: wanted.ttl_ms,
+        acquisition: wanted.acquisition.0,
+        permits: permits_to_part(wanted.permits),
+        info: wanted.info.as_str().to_owned(),
+        lock_delay_ms: wanted.lock_delay_ms,
     }
 }
 

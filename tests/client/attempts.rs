@@ -251,7 +251,7 @@ fn an_unlock_is_a_success_if_a_retry_finds_the_lock_gone() {
     assert_eq!(outcome, Ok(Outcome::Unlocked));
     assert_eq!(
         asked(&cluster),
-        [0, 1, 2, 0].map(address),
+        [0, 1, 1, 2, 2, 0].map(address),
         "the other nodes were tried first, and named a wrong leader"
     );
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use kapu::admin::AdminCaller;
-use kapu::client::{Caller, OnForcedRelease};
+use kapu::client::{CallOptions, Caller, OnForcedRelease};
 use kapu::clock::{BoxFuture, Clock};
 use kapu::env::{Spawn, rng};
 use kapu::error::{CallError, LeaderHint, NotLeader, RequestError};
@@ -361,7 +361,7 @@ impl AdminCaller for Cluster {
             // The members of another cluster are not those of this one.
             let is_foreign = cluster.lock().foreign_node == Some(node);
             let nodes = if is_foreign { Vec::new() } else { cluster.nodes() };
-            let health = cluster.lock().health[node];
+            let health = cluster.lock().health.get(node).copied().unwrap_or(Health::Down);
             let waits_for = cluster.lock().waits_for.clone();
             let cluster_id = match waits_for.is_empty() {
                 true => cluster.lock().cluster_of(node),
@@ -396,12 +396,12 @@ impl Caller for Cluster {
     fn call(
         &self,
         endpoint: &str,
-        cluster_id: ClusterId,
+        options: CallOptions,
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Outcome, CallError>> {
         let (endpoint, cluster, timer) = (endpoint.to_owned(), self.clone(), self.world.sleep(timeout));
-        self.lock().asked_for = cluster_id;
+        self.lock().asked_for = options.cluster;
         self.lock().attempts.push((endpoint.clone(), request.clone()));
         let node =
             Self::node(&endpoint).filter(|node| self.lock().health.get(*node).is_some_and(|h| *h != Health::Down));

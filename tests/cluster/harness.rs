@@ -230,6 +230,10 @@ impl Cluster {
         self.nodes.iter().map(|node| NodeId(node.id)).collect()
     }
 
+    pub const fn partitions(&self) -> u32 {
+        self.partitions
+    }
+
     /// The command that starts a node with its configuration.
     pub fn command(&self, id: NodeId) -> Command {
         let node = self.node(id);

@@ -124,6 +124,6 @@ impl Direct {
 
     pub async fn ask(&self, request: Request, timeout: Duration) -> Result<Outcome, CallError> {
         let any = ClusterId::default();
-        self.caller.call(&self.endpoint, any, request, timeout).await
+        self.caller.call(&self.endpoint, any.into(), request, timeout).await
     }
 }

@@ -3,7 +3,7 @@
 use super::Objections;
 use super::source::root;
 
-const FOLDERS_AND_FILES: [&str; 16] = [
+const FOLDERS_AND_FILES: [&str; 18] = [
     "Cargo.toml",
     "Cargo.lock",
     "src",
@@ -16,6 +16,8 @@ const FOLDERS_AND_FILES: [&str; 16] = [
     "OPERATIONS.md",
     "CLIENTS.md",
     "PROTOCOL.md",
+    "REST.md",
+    "COMPATIBILITY.md",
     "RECIPES.md",
     "EMBEDDING.md",
     "STORAGE.md",

@@ -7,8 +7,9 @@ use super::Objections;
 use super::source::{Source, lines_with, names_below};
 
 /// Pure files and folders.
-const PURE: [&str; 11] = [
+const PURE: [&str; 12] = [
     "src/types.rs",
+    "src/types/",
     "src/limits.rs",
     "src/error.rs",
     "src/machine.rs",

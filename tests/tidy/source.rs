@@ -76,7 +76,7 @@ pub fn root() -> &'static Path {
 fn collect(folder: &Path, paths: &mut Vec<PathBuf>) {
     let Ok(entries) = fs::read_dir(folder) else { return };
     for path in entries.map(|entry| entry.expect("a readable folder").path()) {
-        if path.ends_with("generated.rs") {
+        if path.file_stem() == Some("generated".as_ref()) || path.ends_with("__pycache__") {
             continue;
         }
         if !path.is_dir() {

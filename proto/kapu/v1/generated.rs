@@ -4,7 +4,7 @@ pub struct LockRequest {
     /// 1 to 1,024 bytes.
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
-    /// 1 to 256 opaque bytes.
+    /// A text of 1 to 256 bytes, in UTF-8. The type is bytes because replies may name an owner that a client of Kahuna chose.
     #[prost(bytes = "bytes", tag = "2")]
     pub owner: ::prost::bytes::Bytes,
     /// The lease in milliseconds, 1 to 86,400,000. For Lock, it begins when the node stamps the last request before the
@@ -73,6 +73,28 @@ pub struct UnlockRequest {
     pub fencing_token: u64,
     #[prost(fixed64, tag = "4")]
     pub acquisition: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaveRequest {
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub owner: ::prost::bytes::Bytes,
+    /// As in the LockRequest.
+    #[prost(fixed64, tag = "3")]
+    pub acquisition: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetInfoRequest {
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub owner: ::prost::bytes::Bytes,
+    /// Identifies the hold.
+    #[prost(uint64, tag = "3")]
+    pub fencing_token: u64,
+    #[prost(string, tag = "4")]
+    pub info: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForceReleaseRequest {
@@ -249,6 +271,8 @@ pub mod lock_event {
         Expired = 6,
         /// By ForceRelease.
         Forced = 7,
+        /// By SetInfo.
+        Updated = 8,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -265,6 +289,7 @@ pub mod lock_event {
                 Self::Released => "KIND_RELEASED",
                 Self::Expired => "KIND_EXPIRED",
                 Self::Forced => "KIND_FORCED",
+                Self::Updated => "KIND_UPDATED",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -278,6 +303,7 @@ pub mod lock_event {
                 "KIND_RELEASED" => Some(Self::Released),
                 "KIND_EXPIRED" => Some(Self::Expired),
                 "KIND_FORCED" => Some(Self::Forced),
+                "KIND_UPDATED" => Some(Self::Updated),
                 _ => None,
             }
         }
@@ -330,9 +356,13 @@ pub struct PipelineRequest {
     /// recovered cluster accepts requests for the clusters that it was recovered from.
     #[prost(fixed64, tag = "7")]
     pub cluster_id: u64,
+    /// If another node leads the partition, this node forwards the request to it, instead of naming it in a refusal. Use
+    /// this if you cannot connect to the leader.
+    #[prost(bool, tag = "13")]
+    pub forward: bool,
     #[prost(
         oneof = "pipeline_request::Operation",
-        tags = "2, 3, 4, 5, 8, 9, 10, 11, 12"
+        tags = "2, 3, 4, 5, 8, 9, 10, 11, 12, 14, 15"
     )]
     pub operation: ::core::option::Option<pipeline_request::Operation>,
 }
@@ -358,12 +388,19 @@ pub mod pipeline_request {
         KeepAlive(super::KeepAliveRequest),
         #[prost(message, tag = "12")]
         Watch(super::WatchRequest),
+        #[prost(message, tag = "14")]
+        Leave(super::LeaveRequest),
+        #[prost(message, tag = "15")]
+        SetInfo(super::SetInfoRequest),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PipelineReply {
     #[prost(uint64, tag = "1")]
     pub id: u64,
+    /// The client address of the leader, if the request was forwarded to it. Send the next requests for the partition there.
+    #[prost(string, tag = "5")]
+    pub leader_address: ::prost::alloc::string::String,
     #[prost(oneof = "pipeline_reply::Result", tags = "2, 3, 4")]
     pub result: ::core::option::Option<pipeline_reply::Result>,
 }
@@ -406,7 +443,7 @@ pub struct Failure {
     /// With CODE_INVALID_INPUT.
     #[prost(message, optional, tag = "4")]
     pub invalid_input: ::core::option::Option<InvalidInput>,
-    /// With CODE_OVERLOADED, CODE_NODE_FULL, CODE_OWNER_FULL, CODE_LINE_FULL and CODE_WATCHERS_FULL: the limit.
+    /// With CODE_OVERLOADED and the codes that end with FULL: the limit.
     #[prost(uint64, tag = "5")]
     pub limit: u64,
     /// With CODE_OTHER_CLUSTER: the cluster that the node belongs to.
@@ -451,6 +488,8 @@ pub mod failure {
         LineFull = 10,
         /// Definite: as many clients watch the partition as the node allows.
         WatchersFull = 11,
+        /// Definite: the session has as many holds and waiters as one session may have.
+        SessionFull = 12,
     }
     impl Code {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -471,6 +510,7 @@ pub mod failure {
                 Self::Expired => "CODE_EXPIRED",
                 Self::LineFull => "CODE_LINE_FULL",
                 Self::WatchersFull => "CODE_WATCHERS_FULL",
+                Self::SessionFull => "CODE_SESSION_FULL",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -488,6 +528,7 @@ pub mod failure {
                 "CODE_EXPIRED" => Some(Self::Expired),
                 "CODE_LINE_FULL" => Some(Self::LineFull),
                 "CODE_WATCHERS_FULL" => Some(Self::WatchersFull),
+                "CODE_SESSION_FULL" => Some(Self::SessionFull),
                 _ => None,
             }
         }
@@ -676,9 +717,12 @@ pub mod lock_service_client {
     /// The metadata kapu-cluster of a unary call contains the id of the cluster that it is for, as printed by `kapu status`.
     /// The deadline is that of gRPC. They correspond to cluster_id and timeout_ms in a pipeline.
     ///
+    /// Any node answers a unary call: it forwards the request to the leader, and names that in the metadata
+    /// kapu-leader-address of the reply.
+    ///
     /// Unary calls fail with a gRPC status. Definite errors, after which the request has no effect, are INVALID_ARGUMENT;
-    /// FAILED_PRECONDITION (this node is not the leader; with the metadata kapu-partition, kapu-partitions, and if known
-    /// kapu-leader-node and kapu-leader-address); RESOURCE_EXHAUSTED (a queue is full, or no more locks may be held); and
+    /// FAILED_PRECONDITION (this node has found no leader; with the metadata kapu-partition and
+    /// kapu-partitions); RESOURCE_EXHAUSTED (a queue is full, or no more locks may be held); and
     /// ABORTED (the node is stopping). After the indefinite error UNKNOWN, the request may or may not take effect. All of
     /// these have the metadata kapu-failure. A status without it comes from the transport, and is indefinite if the request
     /// was sent.
@@ -878,6 +922,49 @@ pub mod lock_service_client {
                 .insert(GrpcMethod::new("kapu.v1.LockService", "Unlock"));
             self.inner.unary(req, path, codec).await
         }
+        /// Ends the waiting of an acquisition, and never a hold. The reply is UNLOCKED, or LOCK_DOES_NOT_EXIST if it did not wait.
+        pub async fn leave(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LeaveRequest>,
+        ) -> std::result::Result<tonic::Response<super::LockReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kapu.v1.LockService/Leave",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kapu.v1.LockService", "Leave"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Replaces the info of a hold. The reply is EXTENDED, although the lease does not change.
+        pub async fn set_info(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetInfoRequest>,
+        ) -> std::result::Result<tonic::Response<super::LockReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kapu.v1.LockService/SetInfo",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kapu.v1.LockService", "SetInfo"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Ends a hold without its owner, for example of a program that hangs. If the owner has set lock_delay_ms, the lock opens
         /// after that time. The owner gets a notice if it has a pipeline to this node; if not, it finds out when it extends the
         /// lease the next time, and may work until then: only the fencing token protects the resource from it.
@@ -1038,6 +1125,16 @@ pub mod lock_service_server {
             &self,
             request: tonic::Request<super::UnlockRequest>,
         ) -> std::result::Result<tonic::Response<super::LockReply>, tonic::Status>;
+        /// Ends the waiting of an acquisition, and never a hold. The reply is UNLOCKED, or LOCK_DOES_NOT_EXIST if it did not wait.
+        async fn leave(
+            &self,
+            request: tonic::Request<super::LeaveRequest>,
+        ) -> std::result::Result<tonic::Response<super::LockReply>, tonic::Status>;
+        /// Replaces the info of a hold. The reply is EXTENDED, although the lease does not change.
+        async fn set_info(
+            &self,
+            request: tonic::Request<super::SetInfoRequest>,
+        ) -> std::result::Result<tonic::Response<super::LockReply>, tonic::Status>;
         /// Ends a hold without its owner, for example of a program that hangs. If the owner has set lock_delay_ms, the lock opens
         /// after that time. The owner gets a notice if it has a pipeline to this node; if not, it finds out when it extends the
         /// lease the next time, and may work until then: only the fencing token protects the resource from it.
@@ -1085,9 +1182,12 @@ pub mod lock_service_server {
     /// The metadata kapu-cluster of a unary call contains the id of the cluster that it is for, as printed by `kapu status`.
     /// The deadline is that of gRPC. They correspond to cluster_id and timeout_ms in a pipeline.
     ///
+    /// Any node answers a unary call: it forwards the request to the leader, and names that in the metadata
+    /// kapu-leader-address of the reply.
+    ///
     /// Unary calls fail with a gRPC status. Definite errors, after which the request has no effect, are INVALID_ARGUMENT;
-    /// FAILED_PRECONDITION (this node is not the leader; with the metadata kapu-partition, kapu-partitions, and if known
-    /// kapu-leader-node and kapu-leader-address); RESOURCE_EXHAUSTED (a queue is full, or no more locks may be held); and
+    /// FAILED_PRECONDITION (this node has found no leader; with the metadata kapu-partition and
+    /// kapu-partitions); RESOURCE_EXHAUSTED (a queue is full, or no more locks may be held); and
     /// ABORTED (the node is stopping). After the indefinite error UNKNOWN, the request may or may not take effect. All of
     /// these have the metadata kapu-failure. A status without it comes from the transport, and is indefinite if the request
     /// was sent.
@@ -1373,6 +1473,94 @@ pub mod lock_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UnlockSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kapu.v1.LockService/Leave" => {
+                    #[allow(non_camel_case_types)]
+                    struct LeaveSvc<T: LockService>(pub Arc<T>);
+                    impl<T: LockService> tonic::server::UnaryService<super::LeaveRequest>
+                    for LeaveSvc<T> {
+                        type Response = super::LockReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LeaveRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as LockService>::leave(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LeaveSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kapu.v1.LockService/SetInfo" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetInfoSvc<T: LockService>(pub Arc<T>);
+                    impl<
+                        T: LockService,
+                    > tonic::server::UnaryService<super::SetInfoRequest>
+                    for SetInfoSvc<T> {
+                        type Response = super::LockReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetInfoRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as LockService>::set_info(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetInfoSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -1775,7 +1963,14 @@ impl MapCommandKind {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StatusRequest {}
+pub struct StatusRequest {
+    /// The node that receives the request forwards it to this node. Zero means the receiver itself.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// The cluster that the request is for; zero means any.
+    #[prost(fixed64, tag = "2")]
+    pub cluster_id: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusReply {
     #[prost(string, tag = "1")]
@@ -3287,6 +3482,10 @@ pub enum CommandKind {
     ForceRelease = 6,
     /// Prolongs holds by ttl_ms.
     KeepAlive = 7,
+    /// Takes the acquisition out of the line.
+    Leave = 8,
+    /// Replaces the info of the hold with fencing_token.
+    SetInfo = 9,
 }
 impl CommandKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -3303,6 +3502,8 @@ impl CommandKind {
             Self::Lock => "COMMAND_KIND_LOCK",
             Self::ForceRelease => "COMMAND_KIND_FORCE_RELEASE",
             Self::KeepAlive => "COMMAND_KIND_KEEP_ALIVE",
+            Self::Leave => "COMMAND_KIND_LEAVE",
+            Self::SetInfo => "COMMAND_KIND_SET_INFO",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3316,6 +3517,8 @@ impl CommandKind {
             "COMMAND_KIND_LOCK" => Some(Self::Lock),
             "COMMAND_KIND_FORCE_RELEASE" => Some(Self::ForceRelease),
             "COMMAND_KIND_KEEP_ALIVE" => Some(Self::KeepAlive),
+            "COMMAND_KIND_LEAVE" => Some(Self::Leave),
+            "COMMAND_KIND_SET_INFO" => Some(Self::SetInfo),
             _ => None,
         }
     }

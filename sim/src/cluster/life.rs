@@ -5,6 +5,7 @@
 //! planned disk error or on a damaged disk. Otherwise it is recorded as a failure.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kapu::config::NodeConfig;
@@ -16,8 +17,8 @@ use kapu::types::FencingToken;
 use madsim::runtime::Handle;
 use tokio::sync::oneshot;
 
-use super::{Cluster, Life, Phase, STOP_MAX, wait_until};
-use crate::world::network::{CLIENT_PORT, node_address};
+use super::{Cluster, Life, Phase, STOP_MAX, Started, wait_until};
+use crate::world::network::{CLIENT_PORT, FORWARD_PORT, node_address};
 use crate::world::{true_ns, true_sleep};
 
 /// The reason why a process ended by itself.
@@ -260,6 +261,18 @@ async fn found_elsewhere(env: &Env, config: &NodeConfig) -> bool {
     is_founded
 }
 
+fn serve_clients(cluster: &Cluster, node: u64, running: &Node) {
+    let machine = cluster.machine(node);
+    let bind = |port| cluster.0.links.bind(machine.place(), node_address(node, port));
+    madsim::task::spawn((cluster.0.serve)(Started {
+        node: running.handle(),
+        clients: bind(CLIENT_PORT),
+        peers: bind(FORWARD_PORT),
+        clock: Arc::new(machine.clock.clone()),
+        spawn: Arc::new(cluster.0.spawn.clone()),
+    }));
+}
+
 /// Serves until the node fails or is asked to stop.
 async fn run(cluster: &Cluster, node: u64, running: Node, stop: oneshot::Receiver<()>) -> Option<Ended> {
     let machine = cluster.machine(node);
@@ -268,8 +281,7 @@ async fn run(cluster: &Cluster, node: u64, running: Node, stop: oneshot::Receive
         return run_foreign_node(cluster, node, running, stop).await;
     }
     machine.lock().handle = Some(running.handle());
-    let port = cluster.0.links.bind(machine.place(), node_address(node, CLIENT_PORT));
-    madsim::task::spawn((cluster.0.serve)(running.handle(), port));
+    serve_clients(cluster, node, &running);
     let failure = tokio::select! {
         biased;
         failure = running.failed() => Some(failure),
@@ -298,11 +310,7 @@ async fn run(cluster: &Cluster, node: u64, running: Node, stop: oneshot::Receive
 /// Runs a node of another cluster. It must refuse the clients of this cluster, and messages of this cluster must not
 /// affect it.
 async fn run_foreign_node(cluster: &Cluster, node: u64, running: Node, stop: oneshot::Receiver<()>) -> Option<Ended> {
-    let port = cluster
-        .0
-        .links
-        .bind(cluster.machine(node).place(), node_address(node, CLIENT_PORT));
-    madsim::task::spawn((cluster.0.serve)(running.handle(), port));
+    serve_clients(cluster, node, &running);
     let handle = running.handle();
     let failure = tokio::select! {
         biased;

@@ -11,19 +11,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kapu::admin::AdminCaller;
-use kapu::client::Caller;
+use kapu::client::{CallOptions, Caller};
 use kapu::clock::{BoxFuture, Clock};
 use kapu::env::Spawn;
 use kapu::error::CallError;
 use kapu::lock::{Outcome, Request};
 use kapu::status::NodeStatus;
-use kapu::types::ClusterId;
 use kapu::wire::{decode_reply, decode_status, encode_request, pb};
 use prost::Message;
 use tokio::sync::oneshot;
 
 use super::frame::{Frame, Kind};
 use crate::world::links::Port;
+use crate::world::network::CLIENT_PORT;
 
 /// Sends the requests of one client.
 pub struct SimCaller(Arc<Shared>);
@@ -31,6 +31,8 @@ pub struct SimCaller(Arc<Shared>);
 struct Shared {
     port: Port,
     clock: Arc<dyn Clock>,
+    /// Whether the endpoints are the peer addresses of nodes.
+    is_between_nodes: bool,
     state: Mutex<State>,
 }
 
@@ -45,10 +47,26 @@ impl SimCaller {
     /// A caller on `port`. Starts a task that receives the replies.
     #[must_use]
     pub fn new(port: Port, clock: Arc<dyn Clock>, spawn: &dyn Spawn) -> Self {
+        Self::start(port, clock, spawn, false)
+    }
+
+    /// The same for the requests that a node forwards to the peer addresses of other nodes. In the simulation, these
+    /// serve them at their client addresses.
+    #[must_use]
+    pub fn between_nodes(port: Port, clock: Arc<dyn Clock>, spawn: &dyn Spawn) -> Self {
+        Self::start(port, clock, spawn, true)
+    }
+
+    fn start(port: Port, clock: Arc<dyn Clock>, spawn: &dyn Spawn, is_between_nodes: bool) -> Self {
         let shared = Arc::new(Shared {
             port,
             clock,
-            state: Mutex::default(),
+            is_between_nodes,
+            // The next process of a node has the same port, and must not use the same ids.
+            state: Mutex::new(State {
+                last_id: if is_between_nodes { crate::world::true_ns() } else { 0 },
+                ..State::default()
+            }),
         });
         spawn.spawn("client receive", Box::pin(receive(Arc::clone(&shared))));
         Self(shared)
@@ -73,7 +91,7 @@ impl Caller for SimCaller {
     fn call(
         &self,
         endpoint: &str,
-        cluster: ClusterId,
+        options: CallOptions,
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Outcome, CallError>> {
@@ -83,7 +101,7 @@ impl Caller for SimCaller {
             let has_left = AtomicBool::new(false);
             tokio::select! {
                 biased;
-                result = shared.call(&endpoint, (cluster, &request), timeout, &has_left) => result,
+                result = shared.call(&endpoint, (options, &request), timeout, &has_left) => result,
                 () = timer => Err(timed_out(&endpoint, &has_left)),
             }
         })
@@ -94,17 +112,18 @@ impl Shared {
     async fn call(
         &self,
         endpoint: &str,
-        (cluster, request): (ClusterId, &Request),
+        (options, request): (CallOptions, &Request),
         timeout: Duration,
         has_left: &AtomicBool,
     ) -> Result<Outcome, CallError> {
         let deadline = self.clock.now() + timeout;
-        let to = parse(endpoint)?;
+        let to = self.parse(endpoint)?;
         let session = self.connect(to).await.ok_or_else(|| refused(endpoint))?;
         let id = self.next_id();
         has_left.store(true, Ordering::Relaxed);
         let request = pb::PipelineRequest {
-            cluster_id: cluster.0,
+            cluster_id: options.cluster.0,
+            forward: options.forward,
             ..encode_request(id, request, deadline.saturating_sub(self.clock.now()))
         };
         let body = request.encode_to_vec().into();
@@ -122,7 +141,7 @@ impl Shared {
     }
 
     async fn status(&self, endpoint: &str) -> Result<NodeStatus, CallError> {
-        let to = parse(endpoint)?;
+        let to = self.parse(endpoint)?;
         if self.port.is_refused(to) {
             return Err(refused(endpoint));
         }
@@ -161,6 +180,14 @@ impl Shared {
             Ok(frame) => frame,
             Err(_) => std::future::pending().await,
         }
+    }
+
+    fn parse(&self, endpoint: &str) -> Result<SocketAddr, CallError> {
+        let mut address = parse(endpoint)?;
+        if self.is_between_nodes {
+            address.set_port(CLIENT_PORT);
+        }
+        Ok(address)
     }
 
     fn next_id(&self) -> u64 {

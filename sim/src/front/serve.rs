@@ -1,25 +1,34 @@
 //! The node side: accepts each request once, passes it to the node, and sends the reply back.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use kapu::env::Spawn;
 use kapu::error::RequestError;
 use kapu::lock::Outcome;
-use kapu::node::NodeHandle;
-use kapu::service::LockHandle;
+use kapu::service::{Forwarder, LockHandle};
 use kapu::types::ClusterId;
 use kapu::wire::{decode_request, encode_reply, encode_status, pb, timeout_of};
 use prost::Message;
 
+use super::SimCaller;
 use super::frame::{Frame, Kind};
 use super::taken::Taken;
+use crate::cluster::Started;
 use crate::world::links::Port;
+use crate::world::network::FORWARD_PORT;
 
 /// Serves clients on `port` until the node's process ends. The session is drawn from madsim's random stream, so each
 /// process has a different one.
-pub async fn serve(handle: NodeHandle, port: Port) {
-    let handle = LockHandle::new(handle);
+pub async fn serve(started: Started) {
+    let (handle, port) = (LockHandle::new(started.node), started.clients);
     let session = madsim::rand::random::<u64>() | 1;
+    let forwarder = {
+        let (clock, spawn) = (started.clock, Arc::clone(&started.spawn));
+        let peers = SimCaller::between_nodes(started.peers, Arc::clone(&clock), &*spawn);
+        Forwarder::new(handle.clone(), Arc::new(peers), clock, spawn)
+    };
     let mut accepted = Taken::default();
     loop {
         let (from, bytes) = port.recv().await;
@@ -32,17 +41,24 @@ pub async fn serve(handle: NodeHandle, port: Port) {
                 encode_status(handle.node().status()).encode_to_vec().into(),
             ),
             Kind::Request if frame.session != session => answer(Kind::Reset, Bytes::new()),
-            Kind::Request if accepted.is_new(from, frame.id) => submit(&handle, &port, from, session, &frame),
+            Kind::Request if accepted.is_new(from, frame.id) => {
+                submit((&forwarder, &*started.spawn), &port, from, session, &frame)
+            }
             // A duplicate, or a kind of datagram that only clients receive.
             Kind::Request | Kind::Welcome | Kind::Reply | Kind::Reset | Kind::Status => {}
         }
     }
 }
 
-fn submit(handle: &LockHandle, port: &Port, from: SocketAddr, session: u64, frame: &Frame) {
+fn submit((forwarder, spawn): (&Forwarder, &dyn Spawn), port: &Port, from: SocketAddr, session: u64, frame: &Frame) {
     let Ok(request) = pb::PipelineRequest::decode(frame.body.clone()) else {
         return;
     };
+    let (handle, forward) = (forwarder.own(), request.forward);
+    assert!(
+        !forward || from.port() != FORWARD_PORT,
+        "a forwarded request is never forwarded again"
+    );
     let (timeout, accepted) = (
         timeout_of(&request),
         handle.check_cluster(ClusterId(request.cluster_id)),
@@ -54,6 +70,11 @@ fn submit(handle: &LockHandle, port: &Port, from: SocketAddr, session: u64, fram
         send(&port, from, (Kind::Reply, session, frame_id), body);
     };
     match accepted.and_then(|()| checked.map_err(RequestError::from)) {
+        Ok(request) if forward && handle.node().cluster().is_some() => {
+            let forwarder = forwarder.clone();
+            let forwarded = async move { reply(forwarder.request(request, timeout).await) };
+            spawn.spawn("forwarded request", Box::pin(forwarded));
+        }
         Ok(request) => handle.submit(request, timeout, Box::new(reply)),
         Err(error) => reply(Err(error)),
     }

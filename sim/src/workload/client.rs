@@ -79,7 +79,14 @@ impl Actor {
         let gate = Gate::default();
         let spawn = gate.spawner(Arc::clone(&setting.spawn));
         let machine = setting.machines.create(number, Arc::clone(&spawn));
-        let caller = common.recorder.recording(number, machine.caller);
+        // The final check expects no lost attempts, but a node may still have a connection to an ended process.
+        let mut caller = match *stopped.borrow() {
+            true => machine.caller,
+            false => super::forwarding::caller_of(&common, number, machine.caller),
+        };
+        if number < super::lease_holder::FIRST {
+            caller = common.recorder.recording(number, caller);
+        }
         let env = ClientEnv {
             caller: Arc::clone(&caller),
             clock: machine.clock,

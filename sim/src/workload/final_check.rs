@@ -42,7 +42,7 @@ impl Workload {
         report(check_after(&actor, changes).await)
     }
 
-    fn observer(&self) -> Actor {
+    pub(super) fn observer(&self) -> Actor {
         let mut actor = Actor::new(Arc::clone(&self.common), self.stop.subscribe());
         actor.client = actor.client.with_timeout(TIMEOUT);
         actor

@@ -25,6 +25,10 @@ const LEFT_OUT: u32 = 3;
 const WATCHERS: [u64; 5] = [0, 0, 1, 1, 2];
 /// The number of clients that receive all events in a run, one of these.
 const SUBSCRIBERS: [u64; 3] = [0, 1, 1];
+/// The share of the clients whose requests are forwarded in a run, one of these.
+const FORWARDING_PERCENT: [u32; 4] = [0, 0, 30, 100];
+/// The number of clients with leases of etcd in a run, one of these.
+const LEASE_HOLDERS: [u64; 3] = [0, 0, 3];
 /// How long shared locks stay closed after a loss, one of these.
 const LOCK_DELAY_MS: [u32; 4] = [0, 0, 30, 500];
 /// The number of clients that share locks in a run, one of these.
@@ -121,6 +125,12 @@ pub struct Load {
     /// Number of clients that receive the events of all locks.
     #[serde(default)]
     pub subscribers: u64,
+    /// The share of the clients that let the nodes forward all their requests, in percent.
+    #[serde(default)]
+    pub forwarding_percent: u32,
+    /// Number of clients that hold locks with leases of etcd.
+    #[serde(default)]
+    pub lease_holders: u64,
 }
 
 /// The habits of one client.
@@ -155,6 +165,8 @@ impl Load {
             sharers: pick(&mut kapu::env::rng(seed, "sharers"), &SHARERS),
             lock_delay_ms: pick(&mut kapu::env::rng(seed, "lock delay"), &LOCK_DELAY_MS),
             subscribers: pick(&mut kapu::env::rng(seed, "subscribers"), &SUBSCRIBERS),
+            forwarding_percent: pick(&mut kapu::env::rng(seed, "forwarding"), &FORWARDING_PERCENT),
+            lease_holders: pick(&mut kapu::env::rng(seed, "lease holders"), &LEASE_HOLDERS),
         }
     }
 

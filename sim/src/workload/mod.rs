@@ -20,8 +20,10 @@ mod acts;
 mod client;
 pub mod facts;
 mod final_check;
+mod forwarding;
 pub mod gate;
 mod holds;
+mod lease_holder;
 pub mod load;
 mod recorder;
 mod sharer;
@@ -147,6 +149,10 @@ impl Workload {
         for number in 0..common.setting.load.subscribers {
             let subscribes = subscriber::run(Arc::clone(&common), number, stopped.clone());
             common.setting.spawn.spawn("subscriber", Box::pin(subscribes));
+        }
+        for number in 0..common.setting.load.lease_holders {
+            let holds = lease_holder::run(Arc::clone(&common), number, stopped.clone());
+            common.setting.spawn.spawn("lease holder", Box::pin(holds));
         }
         Self { common, stop }
     }

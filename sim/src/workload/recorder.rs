@@ -10,12 +10,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kapu::admin::AdminCaller;
-use kapu::client::Caller;
+use kapu::client::{CallOptions, Caller};
 use kapu::clock::{BoxFuture, Clock};
 use kapu::error::{CallError, RequestError};
 use kapu::lock::{Command, HoldId, Outcome, Query, Request};
 use kapu::status::NodeStatus;
-use kapu::types::{ClusterId, Resource};
+use kapu::types::Resource;
 
 use super::holds::Acquisitions;
 use super::sharer::is_shared;
@@ -190,7 +190,7 @@ fn named_hold(request: &Request) -> HoldId {
         Request::Command(Command::Lock(wanted)) => HoldId::Acquisition(wanted.acquisition),
         Request::Command(Command::Extend { hold, .. } | Command::Unlock { hold, .. }) => *hold,
         Request::Command(Command::ForceRelease { fencing_token, .. }) => HoldId::Token(*fencing_token),
-        Request::Command(Command::KeepAlive { .. }) | Request::Query(_) | Request::Watch(_) => HoldId::Any,
+        Request::Command(_) | Request::Query(_) | Request::Watch(_) => HoldId::Any,
     }
 }
 
@@ -212,6 +212,9 @@ fn describe(client: u64, request: &Request, call_ns: u64) -> Operation {
         Request::Command(Command::Unlock { owner, .. }) => (Op::Unlock, owner.to_string(), 0),
         Request::Command(Command::ForceRelease { .. }) => (Op::ForceRelease, String::new(), 0),
         Request::Command(Command::KeepAlive { ttl_ms, .. }) => (Op::Extend, String::new(), *ttl_ms),
+        Request::Command(Command::Leave { .. } | Command::SetInfo { .. }) => {
+            unreachable!("clients with leases are not recorded")
+        }
         Request::Query(Query::Get { .. }) => (Op::Get, String::new(), 0),
         Request::Query(Query::List { .. }) => (Op::List, String::new(), 0),
         Request::Watch(_) => (Op::Watch, String::new(), 0),
@@ -296,12 +299,12 @@ impl Caller for RecordingCaller {
     fn call(
         &self,
         endpoint: &str,
-        cluster: ClusterId,
+        options: CallOptions,
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Outcome, CallError>> {
         let entry = self.recorder.open(self.client, &request);
-        let call = self.caller.call(endpoint, cluster, request, timeout);
+        let call = self.caller.call(endpoint, options, request, timeout);
         Box::pin(async move {
             let result = call.await;
             entry.close(&result);

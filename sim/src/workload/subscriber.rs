@@ -61,7 +61,7 @@ impl Known {
                 // Its owner or an operator may open it earlier.
                 self.held.extend(stays_closed.then_some(token));
             }
-            EventKind::Extended => assert!(
+            EventKind::Extended | EventKind::Updated => assert!(
                 self.held.contains(&token) || token < self.first || self.last == 0,
                 "{event:?}, but it is not held"
             ),

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kapu::admin::AdminCaller;
+use kapu::client::CallOptions;
 use kapu::clock::BoxFuture;
 use kapu::env::TokioSpawn;
 use kapu::error::{CallError, RequestError};
@@ -93,7 +94,7 @@ impl Caller for ServerCaller {
     fn call(
         &self,
         endpoint: &str,
-        _: ClusterId,
+        _: CallOptions,
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Outcome, CallError>> {
@@ -133,7 +134,7 @@ impl AdminCaller for SilentCaller {
 }
 
 impl Caller for SilentCaller {
-    fn call(&self, _: &str, _: ClusterId, _: Request, _: Duration) -> BoxFuture<'static, Result<Outcome, CallError>> {
+    fn call(&self, _: &str, _: CallOptions, _: Request, _: Duration) -> BoxFuture<'static, Result<Outcome, CallError>> {
         Box::pin(std::future::pending())
     }
 }
@@ -151,7 +152,7 @@ impl Caller for LosingCaller {
     fn call(
         &self,
         endpoint: &str,
-        _: ClusterId,
+        _: CallOptions,
         _: Request,
         _: Duration,
     ) -> BoxFuture<'static, Result<Outcome, CallError>> {
@@ -181,6 +182,8 @@ fn start(clock: Arc<TestClock>, caller: Arc<dyn Caller>) -> Workload {
         sharers: 4,
         lock_delay_ms: 50,
         subscribers: 0,
+        forwarding_percent: 0,
+        lease_holders: 0,
     };
     Workload::start(Setting {
         seed: 1,

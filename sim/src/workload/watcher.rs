@@ -101,6 +101,6 @@ impl Watcher {
 
     async fn send(&self, endpoint: &str, request: Request) -> Result<Outcome, CallError> {
         let cluster = self.common.setting.cluster;
-        self.caller.call(endpoint, cluster, request, PATIENCE).await
+        self.caller.call(endpoint, cluster.into(), request, PATIENCE).await
     }
 }

@@ -21,6 +21,8 @@ use super::true_sleep;
 pub const CLIENT_PORT: u16 = 2070;
 /// The port on which nodes listen for peers, unless they move.
 pub const PEER_PORT: u16 = 2071;
+/// The port from which nodes forward requests to others.
+pub const FORWARD_PORT: u16 = 2069;
 /// The first port for outgoing streams. Each stream has a new port, so that a late refusal cannot end another stream.
 const DIAL_PORT_MIN: u16 = 10_000;
 /// Time until dialing an unreachable peer fails.

@@ -19,16 +19,17 @@ use tonic::transport::Channel;
 use tonic::{Code, Streaming};
 
 use super::*;
-use crate::admin::RemovalStep;
-use crate::env::{Spawn as _, TokioSpawn};
-use crate::error::{LeaderHint, NotLeader, RequestError};
-use crate::lock::{Acquire, Command, Outcome};
+use crate::admin::{AdminReply, AdminRequest, RemovalStep};
+use crate::env::TokioSpawn;
+use crate::error::{AdminError, LeaderHint, NotLeader, RequestError};
+use crate::lock::{Acquire, Command, Outcome, Request as LockRequest};
 use crate::raft::Role;
-use crate::status::{NodeInfo, PartitionStatus};
+use crate::service::OutcomeCallback;
+use crate::status::{NodeInfo, NodeStatus, PartitionStatus};
 use crate::types::{
     AcquisitionId, ClusterId, FencingToken, Index, InvalidInput, NodeId, Owner, PartitionId, Resource, Term,
 };
-use crate::wire::{decode_reply, decode_status, encode_request};
+use crate::wire::{decode_reply, decode_status, encode_request, pb};
 use pb::cluster_service_client::ClusterServiceClient;
 use pb::lock_service_client::LockServiceClient;
 
@@ -56,23 +57,23 @@ impl Backend for Double {
     fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {
         match cluster.0 {
             0 | 5 => Ok(()),
-            _ if !self.knows_cluster() => Ok(()),
+            _ if self.cluster().is_none() => Ok(()),
             _ => Err(RequestError::OtherCluster(ClusterId(5))),
         }
     }
 
-    fn knows_cluster(&self) -> bool {
-        self.has_map.load(Ordering::Relaxed)
+    fn cluster(&self) -> Option<ClusterId> {
+        self.has_map.load(Ordering::Relaxed).then_some(ClusterId(5))
     }
 
     fn status(&self) -> NodeStatus {
         status()
     }
 
-    fn administer(&self, request: AdminRequest) -> BoxFuture<'static, Result<AdminReply, AdminError>> {
+    fn administer(&self, request: AdminRequest) -> BoxFuture<'_, Result<AdminReply, AdminError>> {
         let answer = match request {
             AdminRequest::Admit { .. } | AdminRequest::Remove(_, RemovalStep::Watch) => Ok(AdminReply::Begun),
-            AdminRequest::Remove(..) => Err(AdminError::NotNow("another change".to_owned())),
+            AdminRequest::Remove(..) | AdminRequest::Status(_) => Err(AdminError::NotNow("another change".to_owned())),
             AdminRequest::TransferLeader(_, Some(to)) => Ok(AdminReply::HandingOverTo(to)),
             AdminRequest::TransferLeader(partition, None) => Err(AdminError::NoPartition(partition, 1)),
         };
@@ -129,8 +130,20 @@ async fn start() -> Served {
     let stopped = async move { stopped.await.unwrap_or_default() };
     let backend = Double::new(double);
     let has_map = Arc::clone(&backend.has_map);
-    let served = serve("127.0.0.1:0", Arc::new(backend), Box::pin(stopped)).await;
-    let (address, serving) = served.unwrap();
+    let listener = Listener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.address;
+    let options = Options {
+        reflection: false,
+        spawn: Arc::new(TokioSpawn),
+        seed: 1,
+    };
+    let all = move |running| {
+        routes(
+            &Arc::new(Entrance::new(Arc::new(backend), address, &options, running)),
+            &options,
+        )
+    };
+    let serving = listener.serve_routes(all, Box::pin(stopped));
     let task = async move {
         serving.await;
         let _ = end.send(());

@@ -51,6 +51,7 @@ async fn a_wrong_request_fails_alone_and_the_pipeline_goes_on() {
                 operation,
                 timeout_ms: 0,
                 cluster_id: 0,
+                forward: false,
             })
             .unwrap();
     }
@@ -142,6 +143,7 @@ async fn a_broken_stream_ends_although_a_request_waits_for_a_lock() {
             operation: Some(pb::pipeline_request::Operation::Get(huge)),
             timeout_ms: 0,
             cluster_id: 0,
+            forward: false,
         })
         .unwrap();
     assert_eq!(line.replies.message().await.unwrap_err().code(), Code::OutOfRange);
@@ -174,6 +176,7 @@ async fn a_message_over_the_limit_ends_its_stream_only() {
             operation,
             timeout_ms: 0,
             cluster_id: 0,
+            forward: false,
         })
         .unwrap();
     reply(Ok(Outcome::Unlocked));
@@ -196,6 +199,7 @@ async fn a_cluster_that_was_taken_without_the_map_is_checked_again() {
     let ask = |id| pb::PipelineRequest {
         id,
         cluster_id: 9,
+        forward: false,
         timeout_ms: 0,
         operation: Some(pb::pipeline_request::Operation::Get(get("a"))),
     };

@@ -9,7 +9,7 @@ async fn garbage_and_half_connections_do_not_end_the_service() {
     let mut half = TcpStream::connect(served.address).await.unwrap();
     half.write_all(b"PRI * HTTP/2.0\r\n\r\nSM").await.unwrap();
     half.shutdown().await.unwrap();
-    for garbage in [b"GET / HTTP/1.1\r\n\r\n".as_slice(), &[0xff; 4096], &[0; 64]] {
+    for garbage in [b"GET / HTTP/9.9\r\n\r\n".as_slice(), &[0xff; 4096], &[0; 64]] {
         let mut stream = TcpStream::connect(served.address).await.unwrap();
         stream.write_all(garbage).await.unwrap();
         // The service closes the connection; the client may see an error instead of the end.
@@ -50,9 +50,7 @@ async fn a_stopping_service_answers_what_is_in_flight_and_ends() {
 #[tokio::test]
 async fn a_port_in_use_is_named() {
     let served = start().await;
-    let (double, _asked) = mpsc::unbounded_channel();
-    let stop = Box::pin(std::future::pending());
-    let Err(error) = serve(&served.address.to_string(), Arc::new(Double::new(double)), stop).await else {
+    let Err(error) = Listener::bind(&served.address.to_string()).await else {
         panic!("the port is in use")
     };
     assert!(error.to_string().contains(&served.address.to_string()), "{error}");
@@ -64,7 +62,7 @@ async fn a_node_returns_its_status() {
     let served = start().await;
     let endpoint = format!("http://{}", served.address);
     let mut client = ClusterServiceClient::connect(endpoint).await.unwrap();
-    let reply = client.status(pb::StatusRequest {}).await.unwrap().into_inner();
+    let reply = client.status(pb::StatusRequest::default()).await.unwrap().into_inner();
     assert_eq!(reply.version, env!("CARGO_PKG_VERSION"));
     assert_eq!(decode_status(reply), Ok(status()));
 }

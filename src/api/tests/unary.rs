@@ -119,7 +119,7 @@ async fn a_unary_call_names_its_cluster_and_how_long_it_waits() {
     let (reply, timeout) = tokio::join!(client.get(to("0000000000000005")), answer);
     assert_eq!(
         (reply.unwrap().into_inner().fencing_token, timeout),
-        (7, Duration::from_secs(60))
+        (7, Duration::from_secs(45))
     );
 }
 

@@ -61,7 +61,7 @@ struct Tally {
 
 /// Measures for `length` and prints the result.
 pub(super) async fn run(
-    client: &Client,
+    clients: &[Client],
     names: &Names,
     workers: usize,
     length: Duration,
@@ -71,7 +71,7 @@ pub(super) async fn run(
     let phase = Arc::new(Phase::default());
     let tallies: Vec<_> = (0..TALLIES).map(|_| Arc::<Mutex<Tally>>::default()).collect();
     let mut tasks = JoinSet::new();
-    for number in 0..workers as u64 {
+    for (number, client) in (0..workers as u64).zip(clients.iter().cycle()) {
         let worker = Worker {
             client: client.clone(),
             phase: phase.clone(),

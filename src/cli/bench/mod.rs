@@ -42,6 +42,9 @@ pub struct BenchArgs {
     /// Take this number of locks with --workers clients, and renew them all the time
     #[arg(long, value_name = "N", conflicts_with_all = ["hold", "contend"], value_parser = clap::value_parser!(u64).range(1..=limits::BENCH_LOCKS_MAX))]
     keep: Option<u64>,
+    /// Spread the workers over this number of clients, each with its own connections
+    #[arg(long, value_name = "N", default_value_t = 1, conflicts_with_all = ["hold", "contend", "keep"], value_parser = clap::value_parser!(u64).range(1..=limits::BENCH_WORKERS_MAX as u64))]
+    clients: u64,
     /// The lease of each lock
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = duration::parse, allow_hyphen_values = true)]
     ttl: Duration,
@@ -89,10 +92,22 @@ pub async fn run(args: BenchArgs, client: Client, output: Output) -> Result<Exit
             let (length, workers) = (Duration::from_secs(args.seconds), workers(CYCLE_WORKERS_DEFAULT));
             match args.contend.and_then(|locks| usize::try_from(locks).ok()) {
                 Some(locks) => contend::run(client, names, (workers, locks), length, args.ttl, output).await,
-                None => cycle::run(&client, &names, workers, length, args.ttl, output).await,
+                None => {
+                    let clients = connect(client, args.clients).await?;
+                    cycle::run(&clients, &names, workers, length, args.ttl, output).await
+                }
             }
         }
     }
+}
+
+/// `count` clients of the cluster of `first`.
+async fn connect(first: Client, count: u64) -> Result<Vec<Client>, ClientError> {
+    let mut clients = vec![first];
+    for _ in 1..count {
+        clients.push(clients[0].connect_again().await?);
+    }
+    Ok(clients)
 }
 
 /// The name under which an error is counted.

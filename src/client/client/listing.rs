@@ -119,15 +119,22 @@ impl Client {
     /// [`ClientError`] if no node replies.
     #[doc(hidden)]
     pub async fn list_range(&self, range: ListRange) -> Result<List, ClientError> {
+        Ok(self.list_partitions(&range, (0..self.partitions().await?).map(PartitionId)))
+    }
+
+    pub(in crate::client) fn list_partitions(
+        &self,
+        range: &ListRange,
+        partitions: impl Iterator<Item = PartitionId>,
+    ) -> List {
         let part = |partition| Part {
-            partition: PartitionId(partition),
+            partition,
             range: range.clone(),
             items: VecDeque::new(),
             is_complete: false,
         };
-        let parts = (0..self.partitions().await?).map(part).collect();
-        let client = self.clone();
-        Ok(List { client, parts })
+        let (client, parts) = (self.clone(), partitions.map(part).collect());
+        List { client, parts }
     }
 }
 

@@ -8,7 +8,7 @@ use crate::clock::BoxFuture;
 use crate::error::{AdminError, LeaderHint, NotLeader};
 use crate::types::{ClusterId, NodeId, PartitionId};
 use crate::wire::admin::{decode_admission, encode_admit, encode_removal};
-use crate::wire::pb;
+use crate::wire::{decode_status, pb};
 use pb::cluster_service_client::ClusterServiceClient;
 
 impl Connection {
@@ -25,8 +25,7 @@ impl Connection {
     ) -> Result<AdminReply, AdminError> {
         let ask = async {
             let pipeline = self.pipeline().await.map_err(AdminError::Unreachable)?;
-            let client = ClusterServiceClient::new(pipeline.channel().clone());
-            let answer = send(client, request, cluster).await;
+            let answer = send(self.cluster_client(&pipeline), request, cluster).await;
             answer.map_err(|status| error_of(&status))
         };
         tokio::select! {
@@ -63,6 +62,11 @@ async fn send(
                 _ if done => AdminReply::Done,
                 _ => AdminReply::Begun,
             })
+        }
+        AdminRequest::Status(NodeId(node_id)) => {
+            let reply = client.status(pb::StatusRequest { node_id, cluster_id }).await?;
+            let status = decode_status(reply.into_inner()).map_err(|error| Status::internal(error.to_string()))?;
+            Ok(AdminReply::Status(Box::new(status)))
         }
         AdminRequest::TransferLeader(partition, to) => {
             let request = pb::TransferLeaderRequest {

@@ -7,18 +7,19 @@ use std::error::Error;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use http::Uri;
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
 use tonic::transport::{Channel, Endpoint};
 
 use super::Listeners;
 use super::pipeline::{Calls, Outgoing, Pipeline, Sent};
+use crate::client::CallOptions;
 use crate::clock::{BoxFuture, Clock};
 use crate::env::Spawn;
 use crate::error::CallError;
 use crate::limits;
 use crate::lock::{Outcome, Request};
 use crate::status::NodeStatus;
-use crate::types::ClusterId;
 use crate::wire::{self, pb};
 use pb::cluster_service_client::ClusterServiceClient;
 use pb::lock_service_client::LockServiceClient;
@@ -37,6 +38,7 @@ const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 /// The connection to one endpoint, open or not.
 pub struct Connection {
     endpoint: String,
+    origin: Uri,
     clock: Arc<dyn Clock>,
     spawn: Arc<dyn Spawn>,
     listeners: Arc<Listeners>,
@@ -51,11 +53,17 @@ struct Failed {
 }
 
 impl Connection {
-    /// A connection to `endpoint`, not open yet.
-    pub fn new(endpoint: &str, clock: Arc<dyn Clock>, spawn: Arc<dyn Spawn>, listeners: Arc<Listeners>) -> Self {
+    /// A connection to an endpoint, not open yet. The paths of its requests begin with that of `origin`.
+    pub fn new(
+        (endpoint, origin): (&str, Uri),
+        clock: Arc<dyn Clock>,
+        spawn: Arc<dyn Spawn>,
+        listeners: Arc<Listeners>,
+    ) -> Self {
         let endpoint = endpoint.to_owned();
         Self {
             endpoint,
+            origin,
             clock,
             spawn,
             listeners,
@@ -64,15 +72,14 @@ impl Connection {
         }
     }
 
-    /// Makes one attempt that ends when `timer` completes, at `deadline`. The request contains the cluster that it is
-    /// for.
+    /// Makes one attempt that ends when `timer` completes, at `deadline`.
     ///
     /// # Errors
     /// [`CallError::Unreachable`] if no stream could be opened, [`CallError::QueueFull`] if the request was still in
     /// the queue, [`CallError::Lost`] if the request was sent.
     pub async fn call(
         &self,
-        request: (ClusterId, Request),
+        request: (CallOptions, Request),
         deadline: Duration,
         mut timer: BoxFuture<'static, ()>,
     ) -> Result<Outcome, CallError> {
@@ -104,9 +111,10 @@ impl Connection {
     pub async fn status(&self, timer: BoxFuture<'static, ()>) -> Result<NodeStatus, CallError> {
         let ask = async {
             let pipeline = self.pipeline().await.map_err(|reason| self.unreachable(reason))?;
-            let client = ClusterServiceClient::new(pipeline.channel().clone());
-            let mut client = client.max_decoding_message_size(limits::STATUS_BYTES_MAX);
-            let reply = client.status(pb::StatusRequest {}).await;
+            let mut client = self
+                .cluster_client(&pipeline)
+                .max_decoding_message_size(limits::STATUS_BYTES_MAX);
+            let reply = client.status(pb::StatusRequest::default()).await;
             let reply = reply.map_err(|status| self.lost(status.message().to_owned()))?;
             wire::decode_status(reply.into_inner()).map_err(|error| self.lost(error.to_string()))
         };
@@ -115,6 +123,11 @@ impl Connection {
             status = ask => status,
             () = timer => Err(self.lost("no reply within the timeout".to_owned())),
         }
+    }
+
+    /// The client of the administration calls, on the connection of `pipeline`.
+    pub(super) fn cluster_client(&self, pipeline: &Pipeline) -> ClusterServiceClient<Channel> {
+        ClusterServiceClient::with_origin(pipeline.channel().clone(), self.origin.clone())
     }
 
     /// The open stream; opens one if there is none. The error is a text for users.
@@ -174,7 +187,7 @@ impl Connection {
             .await
             .map_err(|error| innermost_text(&error))?;
         let (writer, requests) = mpsc::channel(limits::PIPELINE_REQUESTS_MAX);
-        let client = LockServiceClient::new(channel.clone());
+        let client = LockServiceClient::with_origin(channel.clone(), self.origin.clone());
         let mut client = client.max_decoding_message_size(limits::REPLY_BYTES_MAX);
         let calls = Arc::new(Calls::default());
         let outgoing = Outgoing::new(requests, Arc::clone(&calls), Arc::clone(&self.clock));

@@ -86,6 +86,14 @@ impl LockService for Service {
         Err(Status::unimplemented("not used by the client"))
     }
 
+    async fn leave(&self, _: Call<pb::LeaveRequest>) -> Result<Response<pb::LockReply>, Status> {
+        Err(Status::unimplemented("not used by the client"))
+    }
+
+    async fn set_info(&self, _: Call<pb::SetInfoRequest>) -> Result<Response<pb::LockReply>, Status> {
+        Err(Status::unimplemented("not used by the client"))
+    }
+
     async fn get(&self, _: Call<pb::GetRequest>) -> Result<Response<pb::LockReply>, Status> {
         Err(Status::unimplemented("not used by the client"))
     }
@@ -226,6 +234,13 @@ impl Stream {
     }
 
     pub async fn result(&self, id: u64, result: Option<PbResult>) {
-        self.replies.send(Ok(pb::PipelineReply { id, result })).await.unwrap();
+        self.replies
+            .send(Ok(pb::PipelineReply {
+                id,
+                result,
+                ..Default::default()
+            }))
+            .await
+            .unwrap();
     }
 }

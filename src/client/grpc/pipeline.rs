@@ -18,10 +18,10 @@ use tonic::Streaming;
 use tonic::transport::Channel;
 
 use super::Listeners;
+use crate::client::CallOptions;
 use crate::clock::Clock;
 use crate::error::RequestError;
 use crate::lock::{Outcome, Request};
-use crate::types::ClusterId;
 use crate::wire::{self, pb};
 
 /// The reply of the node, or a text if this client cannot decode it.
@@ -37,8 +37,7 @@ pub struct Pipeline {
 /// A request in the send queue.
 pub struct Queued {
     id: u64,
-    /// The cluster that the request is for; zero means any.
-    cluster: ClusterId,
+    options: CallOptions,
     request: Request,
     /// The timeout of the call.
     deadline: Duration,
@@ -98,11 +97,11 @@ impl Pipeline {
     ///
     /// # Errors
     /// A text for users, if the stream has broken and the request was not sent.
-    pub async fn send(&self, (cluster, request): (ClusterId, Request), deadline: Duration) -> Result<Call, String> {
+    pub async fn send(&self, (options, request): (CallOptions, Request), deadline: Duration) -> Result<Call, String> {
         let call = Calls::register(&self.calls)?;
         let queued = Queued {
             id: call.id,
-            cluster,
+            options,
             request,
             deadline,
         };
@@ -173,7 +172,8 @@ impl Stream for Outgoing {
                 let timeout = next.deadline.saturating_sub(self.clock.now());
                 let request = wire::encode_request(next.id, &next.request, timeout);
                 return Poll::Ready(Some(pb::PipelineRequest {
-                    cluster_id: next.cluster.0,
+                    cluster_id: next.options.cluster.0,
+                    forward: next.options.forward,
                     ..request
                 }));
             }
@@ -268,7 +268,7 @@ mod tests {
         let resource = Resource::new("a").unwrap();
         Queued {
             id: call.id,
-            cluster: ClusterId::default(),
+            options: CallOptions::default(),
             request: Request::Query(Query::Get { resource }),
             deadline: Duration::MAX,
         }

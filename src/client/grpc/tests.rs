@@ -34,7 +34,7 @@ fn get(name: &str) -> Request {
 
 /// Starts a call in the background.
 fn call(caller: &GrpcCaller, at: SocketAddr, name: &str, timeout: Duration) -> oneshot::Receiver<Answer> {
-    let call = caller.call(&at.to_string(), ClusterId::default(), get(name), timeout);
+    let call = caller.call(&at.to_string(), CallOptions::default(), get(name), timeout);
     let (sender, receiver) = oneshot::channel();
     TokioSpawn.spawn("call", Box::pin(async move { _ = sender.send(call.await) }));
     receiver
@@ -163,7 +163,7 @@ async fn a_call_without_an_answer_is_lost_when_its_time_is_over_and_forgotten() 
 #[tokio::test]
 async fn a_dropped_call_is_forgotten() {
     let (mut double, caller) = (Double::start().await, caller());
-    let mut dropped = caller.call(&double.address.to_string(), ClusterId::default(), get("1"), LONG);
+    let mut dropped = caller.call(&double.address.to_string(), CallOptions::default(), get("1"), LONG);
     let mut stream = tokio::select! {
         biased;
         _ = &mut dropped => panic!("the call got no reply"),

@@ -167,19 +167,65 @@ fn an_unknown_outcome_costs_a_node_one_partition_only() {
 fn no_hint_leads_to_a_suspect_before_it_has_answered() {
     let (mut router, a) = (router(&["a:1", "b:1", "c:1"]), get("a"));
     router.failed(&a, &endpoint("a:1"), &lost());
-    assert!(!router.failed(&a, &endpoint("b:1"), &not_leader(1, Some("a:1"))));
-    assert_eq!(next(&router, &a, Some("b:1")), "c:1");
-    assert!(!router.failed(&a, &endpoint("c:1"), &not_leader(1, Some("a:1"))));
+    router.failed(&a, &endpoint("b:1"), &not_leader(1, Some("a:1")));
+    assert_eq!(next(&router, &a, Some("b:1")), "b:1");
+    router.failed(&a, &endpoint("b:1"), &not_leader(1, None));
     assert_eq!(next(&router, &a, Some("c:1")), "a:1", "its turn comes all the same");
     router.answered(&a, &endpoint("a:1"));
     assert_eq!(next(&router, &a, None), "a:1");
+    router.failed(&a, &endpoint("b:1"), &not_leader(1, Some("a:1")));
+    assert_eq!(next(&router, &a, Some("b:1")), "a:1");
+}
+
+/// Symptom: a partition was not usable while clients, but not its followers, were cut off from its leader.
+#[test]
+fn a_node_forwards_requests_to_a_leader_that_the_client_cannot_reach() {
+    let (mut router, a) = (router(&["a:1", "b:1", "c:1"]), get("a"));
+    let route = |router: &Router| {
+        let Route {
+            endpoint,
+            unreachable_leader,
+            ..
+        } = router.route(&a, None);
+        (
+            endpoint.to_string(),
+            unreachable_leader.map(|leader| leader.to_string()),
+        )
+    };
+    let through_b = ("b:1".to_owned(), Some("a:1".to_owned()));
+    router.failed(&a, &endpoint("a:1"), &lost());
     assert!(router.failed(&a, &endpoint("b:1"), &not_leader(1, Some("a:1"))));
+    assert_eq!(route(&router), through_b);
+    router.answered(&a, &endpoint("b:1"));
+    assert_eq!(
+        route(&router),
+        through_b,
+        "the node that forwards requests is not the leader"
+    );
+    let status = NodeStatus {
+        partitions: vec![crate::status::PartitionStatus::default()],
+        ..NodeStatus::default()
+    };
+    router.replied(&endpoint("b:1"), &status);
+    assert_eq!(route(&router).1, None, "b does not follow that leader any more");
+    router.failed(&a, &endpoint("b:1"), &not_leader(1, Some("a:1")));
+    router.replied(&endpoint("a:1"), &status);
+    assert_eq!(route(&router).1, None);
+    router.failed(&a, &endpoint("b:1"), &not_leader(1, Some("a:1")));
+    assert_eq!(route(&router), ("a:1".to_owned(), None));
+    router.failed(&a, &endpoint("a:1"), &lost());
+    router.failed(&a, &endpoint("b:1"), &not_leader(1, Some("a:1")));
+    assert!(
+        !router.failed(&a, &endpoint("b:1"), &not_leader(1, None)),
+        "it finds no leader either"
+    );
+    assert_eq!(next(&router, &a, Some("b:1")), "c:1");
 }
 
 #[test]
 fn a_hint_that_leads_nowhere_is_no_redirection() {
     let (mut router, a) = (router(&["a:1", "b:1"]), get("a"));
-    for hint in [None, Some(""), Some("a:1"), Some("no port"), Some("https://b:1")] {
+    for hint in [None, Some(""), Some("no port"), Some("https://b:1")] {
         assert!(!router.failed(&a, &endpoint("a:1"), &not_leader(1, hint)), "{hint:?}");
         assert_eq!(next(&router, &a, Some("a:1")), "b:1");
     }
@@ -239,4 +285,11 @@ fn only_news_is_worth_a_report() {
     assert!(!router.route(&a, None).expected);
     router.answered(&a, &endpoint("a:1"));
     assert!(router.route(&a, None).expected);
+}
+
+#[test]
+fn a_node_forwards_requests_to_a_leader_that_has_the_same_address() {
+    let (mut router, a) = (router(&["a:1"]), get("a"));
+    assert!(router.failed(&a, &endpoint("a:1"), &not_leader(1, Some("a:1"))));
+    assert!(router.route(&a, None).unreachable_leader.is_some());
 }

@@ -33,6 +33,7 @@ impl Table {
     fn end(&mut self, resource: &Resource, is_meant: impl Fn(&Hold) -> bool) -> Result<(), Outcome> {
         let hold = self.remove_hold(resource, is_meant)?;
         self.report(EventKind::Released, resource, &hold);
+        self.close_session(resource, EventKind::Released);
         self.grant_waiting(resource);
         Ok(())
     }
@@ -56,13 +57,18 @@ impl Table {
                     ..hold
                 };
                 self.lose(EventKind::Forced, resource, ended);
+                self.close_session(resource, EventKind::Forced);
             }
         }
         self.grant_waiting(resource);
         Outcome::Unlocked
     }
 
-    fn remove_hold(&mut self, resource: &Resource, is_meant: impl Fn(&Hold) -> bool) -> Result<Hold, Outcome> {
+    pub(super) fn remove_hold(
+        &mut self,
+        resource: &Resource,
+        is_meant: impl Fn(&Hold) -> bool,
+    ) -> Result<Hold, Outcome> {
         let hold = self.holds.remove(resource, is_meant)?;
         self.changed.entry((resource.clone(), hold.slot)).or_insert(true);
         Ok(hold)

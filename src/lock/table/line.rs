@@ -7,7 +7,7 @@ use crate::lock::holds::{Hold, free_slot};
 use crate::lock::outcome::Outcome;
 use crate::lock::waiters::{Turn, Waiter, WaitingRequest};
 use crate::machine::Ticket;
-use crate::types::Resource;
+use crate::types::{AcquisitionId, Owner, Resource};
 
 impl Table {
     /// Puts an acquisition at the end of the line, or renews its lease there. From now on, `ticket` gets the answer,
@@ -67,6 +67,16 @@ impl Table {
             self.grant(resource, hold);
             self.answers.push((waiter.request.ticket, locked));
         }
+    }
+
+    /// Takes an acquisition out of the line. A hold that it already has stays.
+    pub(super) fn stop_waiting(&mut self, resource: &Resource, owner: &Owner, acquisition: AcquisitionId) -> Outcome {
+        let Some(turn) = self.waiters.find(resource, owner, acquisition) else {
+            return Outcome::LockDoesNotExist;
+        };
+        let freed = self.leave(turn);
+        self.grant_waiting(&freed);
+        Outcome::Unlocked
     }
 
     /// Ends the waiting of one acquisition, which does not get the lock. Returns the lock. The caller must then call

@@ -2,6 +2,7 @@
 
 mod model;
 mod referee;
+mod sessions;
 mod steps;
 
 use super::{Acquire, Command, HoldId, Holder, Outcome, Query, Table};

@@ -73,6 +73,9 @@ impl Model {
                 None => self.not_held(name),
             },
             Command::Unlock { owner, hold, .. } => self.unlock(now, name, owner, *hold),
+            Command::Leave { .. } | Command::SetInfo { .. } => {
+                unreachable!("only the histories with sessions have these")
+            }
             Command::KeepAlive { holds, ttl_ms } => {
                 let (mut lost, mut wanted) = (Vec::new(), Vec::new());
                 for (place, (name, token)) in holds.iter().enumerate() {
@@ -347,10 +350,10 @@ impl Held {
 
 /// The rows, as a state store keeps them.
 #[derive(Default)]
-struct Saved(BTreeMap<Vec<u8>, Vec<u8>>);
+pub(super) struct Saved(BTreeMap<Vec<u8>, Vec<u8>>);
 
 impl Saved {
-    fn write(&mut self, rows: Vec<Row>) {
+    pub fn write(&mut self, rows: Vec<Row>) {
         for row in rows {
             match row.value {
                 Some(value) => self.0.insert(row.key.to_vec(), value.to_vec()),
@@ -359,7 +362,7 @@ impl Saved {
         }
     }
 
-    fn load(&self, now: LogTime) -> Table {
+    pub fn load(&self, now: LogTime) -> Table {
         let mut table = Table::default();
         for (key, value) in &self.0 {
             table.restore(key, value).unwrap();

@@ -1,4 +1,4 @@
-//! The receiver of frame streams: `RaftService`, with frames as plain bytes.
+//! The service of the peer port. It receives streams of frames: `RaftService`, with frames as plain bytes.
 //!
 //! It is written by hand, because the generated server would decode each frame to prost types before the header can be
 //! checked. It replies only to end a stream, with the reason.
@@ -15,12 +15,12 @@ use tonic::codegen::Service;
 use tonic::server::ClientStreamingService;
 use tonic::{Code, Request, Response, Status};
 
-use super::{FRAMES_PATH, RawCodec, describe};
+use super::{FRAMES_PATH, Forwarded, RawCodec, describe};
 use crate::clock::BoxFuture;
 use crate::env::{FrameHandler, Refusal};
 use crate::limits;
 use crate::server::Introduction;
-use crate::wire::encode_refusal;
+use crate::wire::{FORWARDED_PATH, encode_refusal};
 
 /// A refusal as a gRPC status: encoded for the sender, and as text for users who inspect the traffic.
 fn status_of(refusal: &Refusal) -> Status {
@@ -50,7 +50,35 @@ pub(super) struct FrameService {
     pub stopped: watch::Receiver<()>,
 }
 
-impl Service<http::Request<Body>> for FrameService {
+/// Everything that the peer port serves.
+#[derive(Clone)]
+pub(super) struct PeerService {
+    pub frames: FrameService,
+    pub forwarded: Forwarded,
+}
+
+impl PeerService {
+    async fn answer(self, mut request: http::Request<Body>) -> http::Response<Body> {
+        if request.uri().path() == FRAMES_PATH {
+            let mut grpc = tonic::server::Grpc::new(RawCodec).max_decoding_message_size(limits::FRAME_BYTES_MAX);
+            return grpc.client_streaming(self.frames, request).await;
+        }
+        let path = request.uri().path().strip_prefix(FORWARDED_PATH).map(str::parse);
+        let Some(Ok(path)) = path else {
+            return Status::unimplemented("this port is only for other kapu nodes").into_http();
+        };
+        let Some(forwarded) = self.forwarded.get().map(Arc::clone) else {
+            return Status::unavailable("this node does not serve clients yet").into_http();
+        };
+        if let Some(introduction) = request.extensions().get::<Introduction>() {
+            introduction.complete();
+        }
+        *request.uri_mut() = path;
+        forwarded.answer(request).await
+    }
+}
+
+impl Service<http::Request<Body>> for PeerService {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
@@ -61,13 +89,7 @@ impl Service<http::Request<Body>> for FrameService {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let service = self.clone();
-        Box::pin(async move {
-            if request.uri().path() != FRAMES_PATH {
-                return Ok(Status::unimplemented("this port is only for other kapu nodes").into_http());
-            }
-            let mut grpc = tonic::server::Grpc::new(RawCodec).max_decoding_message_size(limits::FRAME_BYTES_MAX);
-            Ok(grpc.client_streaming(service, request).await)
-        })
+        Box::pin(async move { Ok(service.answer(request).await) })
     }
 }
 

@@ -54,7 +54,12 @@ async fn listen_on(address: &str) -> Listening {
     let (stop, stopped) = oneshot::channel();
     let (end, ended) = oneshot::channel();
     let stopped = async move { stopped.await.unwrap_or_default() };
-    let serving = serve_frames(listener, Arc::new(Recorder(recorder)), Box::pin(stopped));
+    let serving = serve(
+        listener,
+        Arc::new(Recorder(recorder)),
+        Forwarded::default(),
+        Box::pin(stopped),
+    );
     let task = async move {
         serving.await;
         let _ = end.send(());
@@ -69,7 +74,7 @@ async fn listen_on(address: &str) -> Listening {
 }
 
 async fn dial(address: &str) -> Box<dyn FrameSink> {
-    GrpcNetwork.dial(address.to_owned()).await.unwrap()
+    GrpcNetwork::default().dial(address.to_owned()).await.unwrap()
 }
 
 /// Sends until the stream is broken, and returns the reason.
@@ -117,7 +122,7 @@ async fn an_address_without_listener_is_unreachable() {
     let listener = server::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     drop(listener);
-    let Err(error) = GrpcNetwork.dial(address.clone()).await else {
+    let Err(error) = GrpcNetwork::default().dial(address.clone()).await else {
         panic!("there is no listener")
     };
     let NetworkError::Unreachable { address: named, reason } = error else {
@@ -132,7 +137,7 @@ async fn a_port_in_use_is_named() {
     let listening = listen().await;
     let (recorder, _frames) = mpsc::unbounded_channel();
     let stop = Box::pin(std::future::pending());
-    let again = GrpcNetwork.listen(listening.address.clone(), Arc::new(Recorder(recorder)), stop);
+    let again = GrpcNetwork::default().listen(listening.address.clone(), Arc::new(Recorder(recorder)), stop);
     let Err(NetworkError::Listen { address, reason }) = again.await else {
         panic!("the port is in use")
     };
@@ -198,7 +203,10 @@ async fn a_peer_port_says_what_it_is_to_a_client() {
     let listening = listen().await;
     let channel = connect(&listening.address).await.unwrap();
     let mut client = crate::wire::pb::cluster_service_client::ClusterServiceClient::new(channel);
-    let status = client.status(crate::wire::pb::StatusRequest {}).await.unwrap_err();
+    let status = client
+        .status(crate::wire::pb::StatusRequest::default())
+        .await
+        .unwrap_err();
     assert_eq!(status.code(), Code::Unimplemented);
     assert!(status.message().contains("other kapu nodes"), "{status}");
 }

@@ -377,7 +377,7 @@ async fn over_sockets(node: u64, inbound: Inbound) -> (Peers, mpsc::UnboundedRec
     let spare = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = spare.local_addr().unwrap().to_string();
     drop(spare);
-    let network = Arc::new(GrpcNetwork);
+    let network = Arc::new(GrpcNetwork::default());
     let forever = Box::pin(std::future::pending());
     let serving = network
         .listen(address.clone(), Arc::new(inbound), forever)

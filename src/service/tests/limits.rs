@@ -243,6 +243,27 @@ async fn a_full_line_takes_no_new_waiters() {
     cluster.close().await;
 }
 
+#[tokio::test]
+async fn a_full_session_takes_no_new_locks() {
+    use crate::limits::SESSION_LOCKS_MAX;
+    let (node, locks) = super::start_one_of(1, FencingToken(1)).await;
+    locks.node().wait_for_leader(P).await.unwrap();
+    let take = |name: &str, owner: &str| {
+        let (name, owner) = (Resource::new(name).unwrap(), Owner::new(owner.as_bytes()).unwrap());
+        locks.request(Acquire::new(name, owner, 600_000, AcquisitionId(1)).into())
+    };
+    let session = ".session/0/s";
+    take(session, "alice").await.unwrap();
+    let all = (0..SESSION_LOCKS_MAX).map(|number| take(&number.to_string(), session));
+    assert!(futures_util::future::join_all(all).await.iter().all(is_locked));
+    assert_eq!(
+        take("new", session).await,
+        Err(Full::Session(SESSION_LOCKS_MAX as u64).into())
+    );
+    assert!(is_locked(&take("0", session).await) && is_locked(&take("new", "alice").await));
+    node.stop().await;
+}
+
 /// Symptom: of requests that came at the same moment, any number could wait.
 #[tokio::test]
 async fn a_line_has_a_limit_also_for_requests_at_the_same_moment() {

@@ -168,7 +168,10 @@ fn a_command_in_the_log_is_checked_again() {
         changed(|c| c.resource = "a".repeat(1025)),
         InvalidInput::LongResource(1025).into()
     );
-    assert_eq!(changed(|c| c.kind = 9), DecodeError::Missing("a known kind of command"));
+    assert_eq!(
+        changed(|c| c.kind = 99),
+        DecodeError::Missing("a known kind of command")
+    );
 }
 
 #[test]

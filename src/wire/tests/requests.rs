@@ -32,7 +32,7 @@ fn hold() -> impl Strategy<Value = HoldId> {
 
 pub fn command() -> impl Strategy<Value = Command> {
     let parts = (
-        0..6,
+        0..8,
         resource(),
         owner(),
         ttl_ms(),
@@ -54,6 +54,17 @@ pub fn command() -> impl Strategy<Value = Command> {
             ttl_ms,
             hold,
             is_final: ttl_ms % 2 == 0,
+        },
+        5 => Command::Leave {
+            resource,
+            owner,
+            acquisition: AcquisitionId(ttl_ms),
+        },
+        6 => Command::SetInfo {
+            resource,
+            owner,
+            fencing_token: FencingToken(ttl_ms),
+            info,
         },
         4 => Command::KeepAlive {
             holds: vec![(resource.clone(), FencingToken(ttl_ms)), (resource, FencingToken(1))],
@@ -125,7 +136,8 @@ fn revision() -> impl Strategy<Value = Revision> {
     })
 }
 
-const EVENT_KINDS: [EventKind; 7] = [
+const EVENT_KINDS: [EventKind; 8] = [
+    EventKind::Updated,
     EventKind::Queued,
     EventKind::Left,
     EventKind::Granted,

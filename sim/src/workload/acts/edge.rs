@@ -179,7 +179,10 @@ async fn attempt(actor: &mut Actor, request: Request) -> Result<Outcome, CallErr
     let at = actor.rng.random_range(0..endpoints.len());
     let timeout = Duration::from_millis(ATTEMPT_MS[actor.rng.random_range(0..ATTEMPT_MS.len())]);
     let cluster = actor.common.setting.cluster;
-    actor.caller.call(&endpoints[at], cluster, request, timeout).await
+    actor
+        .caller
+        .call(&endpoints[at], cluster.into(), request, timeout)
+        .await
 }
 
 fn resource(name: &str) -> Resource {

@@ -100,7 +100,7 @@ pub async fn flood(actor: &mut Actor, name: &str) {
         let request = unlock(&resource, &actor.client.new_owner());
         let timeout = actor.draw_ms(1..=FLOOD_TIMEOUT_MS_MAX);
         let cluster = actor.common.setting.cluster;
-        let call = actor.caller.call(&endpoint, cluster, request, timeout);
+        let call = actor.caller.call(&endpoint, cluster.into(), request, timeout);
         let waiting = waiting.clone();
         let wait = async move {
             // The recorder has the answer.

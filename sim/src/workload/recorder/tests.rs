@@ -4,7 +4,7 @@ use super::*;
 use crate::workload::tests::{TestClock, resource};
 use kapu::error::RequestError;
 use kapu::lock::{Acquire, Holder};
-use kapu::types::{AcquisitionId, ClusterId, FencingToken, Info, Owner};
+use kapu::types::{AcquisitionId, FencingToken, Info, Owner};
 
 type Answer = Option<Result<Outcome, CallError>>;
 
@@ -18,7 +18,7 @@ impl AdminCaller for Fixed {
 }
 
 impl Caller for Fixed {
-    fn call(&self, _: &str, _: ClusterId, _: Request, _: Duration) -> BoxFuture<'static, Result<Outcome, CallError>> {
+    fn call(&self, _: &str, _: CallOptions, _: Request, _: Duration) -> BoxFuture<'static, Result<Outcome, CallError>> {
         let answer = self.0.clone();
         Box::pin(async move {
             TestClock::start().sleep(Duration::from_secs(1)).await;
@@ -49,7 +49,7 @@ fn try_lock() -> Request {
 async fn record(request: Request, answer: Answer) -> (Operation, usize) {
     let recorder = HistoryRecorder::new(TestClock::start());
     let caller = recorder.recording(4, Arc::new(Fixed(answer)));
-    let call = caller.call("a:1", ClusterId::default(), request, Duration::from_secs(5));
+    let call = caller.call("a:1", CallOptions::default(), request, Duration::from_secs(5));
     assert_eq!(recorder.waiting().len(), 1, "it is written before anything is sent");
     let limit = TestClock::start().sleep(Duration::from_secs(10));
     tokio::select! {

@@ -3,7 +3,7 @@
 //! The reply stream reads the requests itself whenever the transport polls it, so a pipeline needs no task, lock or
 //! wake-up of its own. A request is in progress from when it is read until its reply was given to the transport. At the
 //! limit no more requests are read, and HTTP/2 flow control slows the client down. Requests are not cancelled: if the
-//! client disconnects, they may still take effect.
+//! client disconnects, they may still take effect. But forwarded requests that wait for a lock leave its line.
 //!
 //! Requests that wait for locks or events do not count as in progress: otherwise they could block the request that
 //! frees the lock. They have a limit of their own, above which they are refused.
@@ -12,12 +12,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use tokio::sync::{mpsc, watch};
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tonic::{Status, Streaming};
 
-use super::Backend;
-use super::forced::{self, Notices, Pipelines};
+use crate::api::backend::DROPPED;
+use crate::api::entrance::{Answered, Entrance};
+use crate::api::forced::Notices;
 use crate::clock::BoxFuture;
 use crate::error::{Overloaded, RequestError};
 use crate::limits;
@@ -31,7 +33,7 @@ use pb::pipeline_request::Operation;
 /// - The stream ends when the requests have ended and all have a reply. If the node stops or the stream is broken, it
 ///   does not wait for locks.
 pub(super) struct Pipeline {
-    backend: Arc<dyn Backend>,
+    entrance: Arc<Entrance>,
     /// `None` after the last request was read.
     requests: Option<Streaming<pb::PipelineRequest>>,
     stop: BoxFuture<'static, ()>,
@@ -43,8 +45,9 @@ pub(super) struct Pipeline {
     ready: mpsc::UnboundedReceiver<(Kind, pb::PipelineReply)>,
     notices: Notices,
     reply_queue: ReplyQueue,
-    pipelines: Arc<Pipelines>,
-    /// Its number in `pipelines`.
+    /// The requests that are being forwarded. Each puts its reply into the queue.
+    forwards: FuturesUnordered<BoxFuture<'static, ()>>,
+    /// Its number in [`Entrance::pipelines`].
     number: u64,
     /// The error that ended the requests; returned after the last reply.
     broken: Option<Status>,
@@ -105,27 +108,20 @@ impl Open {
 }
 
 impl Pipeline {
-    pub fn new(
-        backend: Arc<dyn Backend>,
-        pipelines: Arc<Pipelines>,
-        requests: Streaming<pb::PipelineRequest>,
-        mut stopped: watch::Receiver<()>,
-    ) -> Self {
+    pub fn new(entrance: Arc<Entrance>, requests: Streaming<pb::PipelineRequest>) -> Self {
         let (reply_queue, ready) = mpsc::unbounded_channel();
-        let (number, notices) = pipelines.add();
+        let (number, notices) = entrance.pipelines.add(entrance.port);
         Self {
-            backend,
             requests: Some(requests),
-            stop: Box::pin(async move {
-                let _ = stopped.changed().await;
-            }),
+            stop: Box::pin(entrance.stopped()),
+            entrance,
             open: Open::default(),
             is_stopped: false,
             cluster: ClusterId::default(),
             ready,
             notices,
             reply_queue,
-            pipelines,
+            forwards: FuturesUnordered::new(),
             number,
             broken: None,
         }
@@ -133,36 +129,66 @@ impl Pipeline {
 
     /// Reads and submits the requests that have arrived, up to the limit.
     fn read_requests(&mut self, context: &mut Context<'_>) {
-        let Some(requests) = &mut self.requests else { return };
-        if self.stop.as_mut().poll(context).is_ready() {
+        if self.requests.is_some() && self.stop.as_mut().poll(context).is_ready() {
             self.requests = None;
             self.is_stopped = true;
-            return;
         }
-        while self.open.in_flight < limits::PIPELINE_REQUESTS_MAX {
-            match Pin::new(&mut *requests).poll_next(context) {
-                Poll::Ready(Some(Ok(request))) => {
-                    let cluster = ClusterId(request.cluster_id);
-                    let accepted = match cluster == self.cluster {
-                        true => Ok(()),
-                        false => check_cluster(&*self.backend, cluster, &mut self.cluster),
-                    };
-                    let (kind, counted) = self.open.add(&request);
-                    submit(
-                        (&*self.backend, &self.pipelines),
-                        request,
-                        accepted.and(counted),
-                        (kind, self.reply_queue.clone()),
-                    );
-                }
+        while self.open.in_flight < limits::PIPELINE_REQUESTS_MAX
+            && let Some(requests) = &mut self.requests
+        {
+            match Pin::new(requests).poll_next(context) {
+                Poll::Ready(Some(Ok(request))) => self.submit(request),
                 Poll::Ready(end) => {
                     self.broken = end.and_then(Result::err);
                     self.requests = None;
-                    return;
                 }
                 Poll::Pending => return,
             }
         }
+    }
+
+    fn submit(&mut self, request: pb::PipelineRequest) {
+        let (timeout, forward, cluster) = (timeout_of(&request), request.forward, ClusterId(request.cluster_id));
+        let accepted = match forward {
+            true => self.entrance.check_cluster(cluster),
+            false => self.check_cluster(cluster),
+        };
+        let (kind, counted) = self.open.add(&request);
+        let (id, checked) = decode_request(request);
+        let answer = PendingReply {
+            id,
+            replies: Some((kind, self.reply_queue.clone())),
+        };
+        match accepted.and(counted).and_then(|()| Ok(checked?)) {
+            Ok(request) if forward => {
+                let entrance = Arc::clone(&self.entrance);
+                self.forwards.push(Box::pin(async move {
+                    match entrance.request(request, timeout).await {
+                        Ok(Answered { outcome, leader }) => answer.send(&Ok(outcome), leader),
+                        Err(error) => answer.send(&Err(error), None),
+                    }
+                }));
+            }
+            Ok(request) => {
+                let reply = Box::new(move |result| answer.send(&result, None));
+                self.entrance.submit(request, timeout, reply);
+            }
+            Err(error) => answer.send(&Err(error), None),
+        }
+    }
+
+    /// Checks the cluster of a request, and remembers it if later requests for it need no check.
+    fn check_cluster(&mut self, cluster: ClusterId) -> Result<(), RequestError> {
+        if cluster == self.cluster {
+            return Ok(());
+        }
+        // Read this before the check: a node without a cluster accepts all requests, and may join a cluster in between.
+        let is_final = self.entrance.backend.cluster().is_some();
+        self.entrance.backend.check_cluster(cluster)?;
+        if is_final {
+            self.cluster = cluster;
+        }
+        Ok(())
     }
 }
 
@@ -171,6 +197,7 @@ impl Stream for Pipeline {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.read_requests(context);
+        while !self.forwards.is_empty() && Pin::new(&mut self.forwards).poll_next(context).is_ready() {}
         if let Poll::Ready(Some((kind, reply))) = self.ready.poll_recv(context) {
             self.open.remove(kind);
             return Poll::Ready(Some(Ok(reply)));
@@ -192,39 +219,7 @@ impl Stream for Pipeline {
 
 impl Drop for Pipeline {
     fn drop(&mut self) {
-        self.pipelines.remove(self.number);
-    }
-}
-
-/// Checks the cluster of a request, and stores it in `checked` if later requests for it need no check.
-fn check_cluster(backend: &dyn Backend, cluster: ClusterId, checked: &mut ClusterId) -> Result<(), RequestError> {
-    // Read this before the check: a node without a cluster accepts all requests, and may join a cluster in between.
-    let is_final = backend.knows_cluster();
-    backend.check_cluster(cluster)?;
-    if is_final {
-        *checked = cluster;
-    }
-    Ok(())
-}
-
-fn submit(
-    (backend, pipelines): (&dyn Backend, &Arc<Pipelines>),
-    request: pb::PipelineRequest,
-    accepted: Result<(), RequestError>,
-    replies: (Kind, ReplyQueue),
-) {
-    let timeout = timeout_of(&request);
-    let (id, checked) = decode_request(request);
-    let answer = PendingReply {
-        id,
-        replies: Some(replies),
-    };
-    match accepted.and_then(|()| checked.map_err(RequestError::from)) {
-        Ok(request) => {
-            let reply = Box::new(move |result| answer.send(&result));
-            forced::submit(backend, pipelines, request, timeout, reply);
-        }
-        Err(error) => answer.send(&Err(error)),
+        self.entrance.pipelines.remove(self.number);
     }
 }
 
@@ -235,22 +230,25 @@ struct PendingReply {
 }
 
 impl PendingReply {
-    fn send(mut self, result: &Result<Outcome, RequestError>) {
-        self.reply(result);
+    /// Sends the result, and the address of the leader if the request was forwarded to it.
+    fn send(mut self, result: &Result<Outcome, RequestError>, leader: Option<String>) {
+        self.reply(result, leader);
     }
 
-    fn reply(&mut self, result: &Result<Outcome, RequestError>) {
+    fn reply(&mut self, result: &Result<Outcome, RequestError>, leader: Option<String>) {
         if let Some((kind, replies)) = self.replies.take() {
+            let reply = pb::PipelineReply {
+                leader_address: leader.unwrap_or_default(),
+                ..encode_reply(self.id, result)
+            };
             // The send fails if the client has gone.
-            let _ = replies.send((kind, encode_reply(self.id, result)));
+            let _ = replies.send((kind, reply));
         }
     }
 }
 
 impl Drop for PendingReply {
     fn drop(&mut self) {
-        self.reply(&Err(RequestError::Unknown(
-            "the node dropped the request without an outcome",
-        )));
+        self.reply(&Err(DROPPED), None);
     }
 }

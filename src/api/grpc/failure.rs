@@ -6,6 +6,7 @@
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
+use crate::api::entrance::LEADER_KEY;
 use crate::error::{AdminError, NotLeader, RequestError};
 
 /// The status for `error`, as documented in `lock.proto`.
@@ -42,7 +43,7 @@ fn status_of_not_leader(error: &NotLeader) -> Status {
     put(&mut metadata, "kapu-partitions", &error.partitions.to_string());
     if let Some(leader) = &error.leader {
         put(&mut metadata, "kapu-leader-node", &leader.node.to_string());
-        put(&mut metadata, "kapu-leader-address", &leader.address);
+        put(&mut metadata, LEADER_KEY, &leader.address);
     }
     status(Code::FailedPrecondition, "not-leader", error, metadata)
 }
@@ -58,7 +59,7 @@ fn status(code: Code, kind: &str, error: &impl ToString, mut metadata: MetadataM
 }
 
 /// Adds a value, unless it is empty or not allowed in a header.
-fn put(metadata: &mut MetadataMap, key: &'static str, text: &str) {
+pub(super) fn put(metadata: &mut MetadataMap, key: &'static str, text: &str) {
     if let Ok(value) = text.parse()
         && !text.is_empty()
     {

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use tonic::{Request, Response, Status, async_trait};
 
-use super::Backend;
 use super::failure::{admin_status_of, status_of};
 use crate::admin::{AdminReply, AdminRequest};
+use crate::api::Backend;
 use crate::types::{ClusterId, NodeId, PartitionId};
 use crate::wire::admin::{decode_admit, decode_removal, encode_admission};
 use crate::wire::{DecodeError, encode_status, pb};
@@ -33,8 +33,16 @@ fn invalid(error: &DecodeError) -> Status {
 
 #[async_trait]
 impl ClusterService for ClusterApi {
-    async fn status(&self, _: Request<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {
-        Ok(Response::new(encode_status(self.0.status())))
+    async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {
+        let pb::StatusRequest { node_id, cluster_id } = request.into_inner();
+        self.check_cluster(cluster_id)?;
+        if node_id == 0 {
+            return Ok(Response::new(encode_status(self.0.status())));
+        }
+        match self.administer(AdminRequest::Status(NodeId(node_id))).await? {
+            AdminReply::Status(status) => Ok(Response::new(encode_status(*status))),
+            _ => Err(Status::internal("the node sent a reply of the wrong kind")),
+        }
     }
 
     async fn admit_node(&self, request: Request<pb::AdmitNodeRequest>) -> Result<Response<pb::AdmitNodeReply>, Status> {

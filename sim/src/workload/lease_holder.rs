@@ -1,0 +1,133 @@
+//! A client with a lease of etcd, which takes locks in several partitions while it renews the lease.
+//!
+//! It checks the promises of the lease itself: it holds each of its locks for as long as the last keep-alive has
+//! promised, and none after a revocation. Its attempts are not in the history, whose checkers know no sessions.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use kapu::client::proxy::{LeaseId, Proxy};
+use kapu::clock::millis;
+use kapu::types::{FencingToken, Info, Resource};
+use rand::RngExt;
+use tokio::sync::watch;
+
+use super::Common;
+use super::client::Actor;
+
+/// The number of the first lease holder. All other clients have lower numbers.
+pub const FIRST: u64 = 4_000;
+const NAMES: u64 = 8;
+/// How many locks a lease tries to take.
+const LOCKS: usize = 3;
+
+type Hold = (Resource, FencingToken);
+
+struct Lease<'a> {
+    actor: &'a Actor,
+    proxy: &'a Proxy,
+    id: LeaseId,
+    ttl: Duration,
+    /// The true time at which the last successful grant or keep-alive was sent, in milliseconds.
+    renewed_ms: AtomicU64,
+}
+
+/// Uses one lease after the other, until the workload stops.
+pub async fn run(common: Arc<Common>, number: u64, mut stopped: watch::Receiver<bool>) {
+    let mut actor = Actor::numbered(common, FIRST + number, stopped.clone());
+    let proxy = Proxy::new(actor.client.clone(), actor.common.setting.partitions);
+    loop {
+        tokio::select! {
+            biased;
+            _ = stopped.wait_for(|stopped| *stopped) => return,
+            () = use_lease(&mut actor, &proxy) => {}
+        }
+    }
+}
+
+async fn use_lease(actor: &mut Actor, proxy: &Proxy) {
+    let (ttl, revokes) = (actor.draw_ms(300..=2_000), actor.sometimes(50));
+    // Each request for a lock begins at about the same time as a keep-alive.
+    let steps = [(); LOCKS].map(|()| (actor.rng.random_range(0..NAMES), actor.draw_ms(0..=20)));
+    actor.pass(ttl / 4).await;
+    let renewed_ms = now_ms(actor).into();
+    let Ok(id) = proxy.grant(millis(ttl)).await else { return };
+    let (lease, mut holds) = (
+        Lease {
+            actor,
+            proxy,
+            id,
+            ttl,
+            renewed_ms,
+        },
+        Vec::new(),
+    );
+    for (name, delay) in steps {
+        actor.pass(ttl / 3).await;
+        holds.extend(tokio::join!(lease.lock(name), lease.keep_alive(delay)).0);
+    }
+    let is_held = !revokes;
+    if is_held {
+        let end_ms = lease.renewed_ms.load(Relaxed) + millis(ttl * 4 / 5);
+        actor
+            .pass(Duration::from_millis(end_ms.saturating_sub(now_ms(actor))))
+            .await;
+    } else if proxy.revoke(id).await.is_err() {
+        return;
+    }
+    for hold in &holds {
+        lease.check(hold, is_held).await;
+    }
+}
+
+impl Lease<'_> {
+    async fn lock(&self, number: u64) -> Option<Hold> {
+        let resource = Resource::new(&format!("leased-{number}")).expect("it is short");
+        tokio::select! {
+            biased;
+            token = self.proxy.lock(self.id, resource.clone(), Info::default()) => Some((resource, token.ok()??)),
+            () = self.actor.pass(self.ttl / 3) => {
+                self.actor.note("lease_waits_cancelled");
+                None
+            }
+        }
+    }
+
+    async fn keep_alive(&self, delay: Duration) {
+        self.actor.pass(delay).await;
+        let sent_ms = now_ms(self.actor);
+        match self.proxy.keep_alive(self.id).await {
+            Ok(Some(_)) => self.renewed_ms.store(sent_ms, Relaxed),
+            Ok(None) => {
+                assert!(!self.is_certain(), "the lease {} has ended before its time", self.id);
+                self.actor.note("leases_lost");
+            }
+            Err(_) => {}
+        }
+    }
+
+    async fn check(&self, (resource, token): &Hold, is_held: bool) {
+        if let Ok(holder) = self.actor.client.holder(resource.as_str()).await
+            && self.is_certain()
+        {
+            let found = holder.map(|holder| holder.fencing_token);
+            assert_eq!(
+                found == Some(*token),
+                is_held,
+                "whether the lease {} holds {resource} with token {token}",
+                self.id
+            );
+            self.actor.note("lease_holds_checked");
+        }
+    }
+
+    /// Whether the time of the last keep-alive is not over, with the allowance that PROTOCOL.md names.
+    fn is_certain(&self) -> bool {
+        now_ms(self.actor) + 1 < self.renewed_ms.load(Relaxed) + millis(self.ttl * 99 / 100)
+    }
+}
+
+fn now_ms(actor: &Actor) -> u64 {
+    millis(actor.common.setting.truth.now())
+}

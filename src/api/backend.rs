@@ -1,0 +1,93 @@
+//! What the protocols need from a node.
+
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use crate::admin::{AdminReply, AdminRequest};
+use crate::clock::BoxFuture;
+use crate::error::{AdminError, RequestError};
+use crate::lock::{Outcome, Request};
+use crate::service::{Forwarder, LockHandle, OutcomeCallback};
+use crate::status::NodeStatus;
+use crate::types::{ClusterId, PartitionId};
+
+pub const DROPPED: RequestError = RequestError::Unknown("the node dropped the request without an outcome");
+
+/// Processes requests: a [`Forwarder`] at the port for clients, a [`LockHandle`] at the port for peers, or a test
+/// double.
+pub trait Backend: Send + Sync + 'static {
+    /// Executes or refuses a request at this node, for a client that waits for `timeout` from now. Never blocks.
+    /// `reply` is called exactly once, on any thread, possibly before this returns.
+    fn submit(&self, request: Request, timeout: Duration, reply: OutcomeCallback);
+    /// Executes a request at its leader. By default, only if that is this node.
+    fn forward(&self, request: Request, timeout: Duration) -> BoxFuture<'_, Result<Outcome, RequestError>> {
+        let (sender, result) = oneshot::channel();
+        self.submit(request, timeout, Box::new(|result| drop(sender.send(result))));
+        Box::pin(async { result.await.unwrap_or(Err(DROPPED)) })
+    }
+    /// The client address of the node that the requests of a partition are forwarded to.
+    fn leader_address(&self, _partition: PartitionId) -> Option<String> {
+        None
+    }
+    /// Checks that the node accepts requests for this cluster.
+    fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError>;
+    /// The cluster of the node. Until it is known, the node accepts requests for any cluster.
+    fn cluster(&self) -> Option<ClusterId>;
+    /// The current status of the node.
+    fn status(&self) -> NodeStatus;
+    /// Executes an administration request.
+    fn administer(&self, request: AdminRequest) -> BoxFuture<'_, Result<AdminReply, AdminError>>;
+}
+
+impl Backend for LockHandle {
+    fn submit(&self, request: Request, timeout: Duration, reply: OutcomeCallback) {
+        Self::submit(self, request, timeout, reply);
+    }
+
+    fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {
+        Self::check_cluster(self, cluster)
+    }
+
+    fn cluster(&self) -> Option<ClusterId> {
+        self.node().cluster()
+    }
+
+    fn status(&self) -> NodeStatus {
+        self.node().status()
+    }
+
+    fn administer(&self, request: AdminRequest) -> BoxFuture<'_, Result<AdminReply, AdminError>> {
+        Box::pin(self.node().administer(request))
+    }
+}
+
+impl Backend for Forwarder {
+    fn submit(&self, request: Request, timeout: Duration, reply: OutcomeCallback) {
+        self.own().submit(request, timeout, reply);
+    }
+
+    fn forward(&self, request: Request, timeout: Duration) -> BoxFuture<'_, Result<Outcome, RequestError>> {
+        Box::pin(self.request(request, timeout))
+    }
+
+    fn leader_address(&self, partition: PartitionId) -> Option<String> {
+        Self::leader_address(self, partition)
+    }
+
+    fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {
+        self.own().check_cluster(cluster)
+    }
+
+    fn cluster(&self) -> Option<ClusterId> {
+        self.own().cluster()
+    }
+
+    fn status(&self) -> NodeStatus {
+        self.own().status()
+    }
+
+    fn administer(&self, request: AdminRequest) -> BoxFuture<'_, Result<AdminReply, AdminError>> {
+        Box::pin(Self::administer(self, request))
+    }
+}

@@ -1,0 +1,103 @@
+//! The service `v3electionpb.Election`: the leader holds a lock, and its value is the information of the hold.
+
+use futures_util::stream;
+use tonic::{Request, Response, Status, async_trait};
+
+use super::key::{Key, decode_name, info_of, value_of};
+use super::pb::mvccpb::KeyValue;
+use super::pb::v3electionpb as pb;
+use super::{Etcd, Reply, status_of};
+use crate::api::entrance::Replies;
+use crate::client::proxy::LeaseId;
+use crate::types::{FencingToken, Info, Owner, Resource};
+
+impl Etcd {
+    /// Describes a holder. Its lease is zero if it uses another protocol.
+    fn leader_response(
+        &self,
+        resource: Resource,
+        (owner, token, info): (Owner, FencingToken, Info),
+    ) -> pb::LeaderResponse {
+        let lease = owner.session().and_then(LeaseId::of_session).unwrap_or(LeaseId(0));
+        let kv = KeyValue {
+            key: Key { resource, lease, token }.encode(),
+            create_revision: token.0.cast_signed(),
+            mod_revision: token.0.cast_signed(),
+            version: 1,
+            value: value_of(&info),
+            lease: lease.0.cast_signed(),
+        };
+        pb::LeaderResponse {
+            header: self.header(Some(token)),
+            kv: Some(kv),
+        }
+    }
+
+    async fn set_value(&self, key: &Key, info: Info) -> Result<(), Status> {
+        let is_set = self.0.proxy.set_info(key.lease, key.resource.clone(), key.token, info);
+        match is_set.await.map_err(status_of)? {
+            true => Ok(()),
+            false => Err(Status::unknown("election: not leader")),
+        }
+    }
+}
+
+#[async_trait]
+impl pb::election_server::Election for Etcd {
+    async fn campaign(&self, request: Request<pb::CampaignRequest>) -> Reply<pb::CampaignResponse> {
+        let pb::CampaignRequest { name, lease, value } = request.into_inner();
+        let key = self.take(&name, lease, info_of(&value)?).await?;
+        let leader = pb::LeaderKey {
+            name,
+            key: key.encode(),
+            rev: key.token.0.cast_signed(),
+            lease: key.lease.0.cast_signed(),
+        };
+        Ok(Response::new(pb::CampaignResponse {
+            header: self.header(Some(key.token)),
+            leader: Some(leader),
+        }))
+    }
+
+    async fn proclaim(&self, request: Request<pb::ProclaimRequest>) -> Reply<pb::ProclaimResponse> {
+        let pb::ProclaimRequest { leader, value } = request.into_inner();
+        let key = Key::decode(&leader.unwrap_or_default().key)?;
+        self.set_value(&key, info_of(&value)?).await?;
+        Ok(Response::new(pb::ProclaimResponse {
+            header: self.header(Some(key.token)),
+        }))
+    }
+
+    async fn leader(&self, request: Request<pb::LeaderRequest>) -> Reply<pb::LeaderResponse> {
+        let resource = decode_name(&request.get_ref().name)?;
+        let holder = self.0.proxy.client().holder(resource.as_str()).await;
+        let holder = holder.map_err(status_of)?.filter(|holder| !holder.is_lost);
+        let holder = holder.ok_or_else(|| Status::unknown("election: no leader"))?;
+        Ok(Response::new(self.leader_response(
+            resource,
+            (holder.owner, holder.fencing_token, holder.info),
+        )))
+    }
+
+    type ObserveStream = Replies<pb::LeaderResponse>;
+
+    async fn observe(&self, request: Request<pb::LeaderRequest>) -> Reply<Self::ObserveStream> {
+        let (etcd, resource) = (self.clone(), decode_name(&request.get_ref().name)?);
+        let leaders = stream::try_unfold(self.0.proxy.holders(resource.clone()), move |mut holders| {
+            let (etcd, resource) = (etcd.clone(), resource.clone());
+            async move {
+                let holder = holders.next().await.map_err(status_of)?;
+                Ok(Some((etcd.leader_response(resource, holder), holders)))
+            }
+        });
+        Ok(Response::new(self.0.replies(leaders)))
+    }
+
+    async fn resign(&self, request: Request<pb::ResignRequest>) -> Reply<pb::ResignResponse> {
+        self.release(&request.into_inner().leader.unwrap_or_default().key)
+            .await?;
+        Ok(Response::new(pb::ResignResponse {
+            header: self.header(None),
+        }))
+    }
+}

@@ -1,0 +1,118 @@
+//! The service `etcdserverpb.Lease`. Its times are in seconds.
+
+use futures_util::TryStreamExt;
+use tonic::{Request, Response, Status, Streaming, async_trait};
+
+use super::key::Key;
+use super::pb::etcdserverpb as pb;
+use super::{Etcd, Reply, lease_not_found, status_of};
+use crate::api::entrance::Replies;
+use crate::client::proxy::LeaseId;
+use crate::limits::{self, ETCD_LIST_ITEMS_MAX};
+
+/// A shorter ttl is raised to this one, as in etcd.
+const TTL_SECONDS_MIN: i64 = 2;
+
+const fn seconds(ms: u64) -> i64 {
+    (ms / 1000).cast_signed()
+}
+
+fn check_count<T>(items: Vec<T>) -> Result<Vec<T>, Status> {
+    match items.len() {
+        ..=ETCD_LIST_ITEMS_MAX => Ok(items),
+        _ => Err(Status::resource_exhausted(format!(
+            "the list has more than {ETCD_LIST_ITEMS_MAX} items; use `kapu list`"
+        ))),
+    }
+}
+
+impl Etcd {
+    /// A ttl of zero says that the lease has ended.
+    async fn renew(self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
+        let ttl_ms = self.0.proxy.keep_alive(LeaseId(id.cast_unsigned())).await;
+        let (header, ttl) = (self.header(None), ttl_ms.map_err(status_of)?.map_or(0, seconds));
+        Ok(pb::LeaseKeepAliveResponse { header, id, ttl })
+    }
+}
+
+#[async_trait]
+impl pb::lease_server::Lease for Etcd {
+    async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Reply<pb::LeaseGrantResponse> {
+        let (ttl, ttl_max) = (request.get_ref().ttl.max(TTL_SECONDS_MIN), seconds(limits::TTL_MS_MAX));
+        if ttl > ttl_max {
+            return Err(Status::out_of_range(format!(
+                "the TTL is {ttl} s; kapu allows at most {ttl_max} s"
+            )));
+        }
+        let (proxy, ttl_ms) = (&self.0.proxy, ttl.cast_unsigned() * 1000);
+        let id = match request.get_ref().id {
+            0 => proxy.grant(ttl_ms).await.map_err(status_of)?.0.cast_signed(),
+            id if proxy
+                .grant_as(LeaseId(id.cast_unsigned()), ttl_ms)
+                .await
+                .map_err(status_of)? =>
+            {
+                id
+            }
+            _ => return Err(Status::failed_precondition("etcdserver: lease already exists")),
+        };
+        let header = self.header(None);
+        Ok(Response::new(pb::LeaseGrantResponse { header, id, ttl }))
+    }
+
+    async fn lease_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Reply<pb::LeaseRevokeResponse> {
+        let (id, header) = (LeaseId(request.get_ref().id.cast_unsigned()), self.header(None));
+        match self.0.proxy.revoke(id).await.map_err(status_of)? {
+            true => Ok(Response::new(pb::LeaseRevokeResponse { header })),
+            false => Err(lease_not_found()),
+        }
+    }
+
+    type LeaseKeepAliveStream = Replies<pb::LeaseKeepAliveResponse>;
+
+    async fn lease_keep_alive(
+        &self,
+        requests: Request<Streaming<pb::LeaseKeepAliveRequest>>,
+    ) -> Reply<Self::LeaseKeepAliveStream> {
+        let etcd = self.clone();
+        let renewals = requests
+            .into_inner()
+            .map_ok(move |request| etcd.clone().renew(request.id));
+        Ok(Response::new(
+            self.0.replies(renewals.try_buffered(limits::STREAM_REQUESTS_MAX)),
+        ))
+    }
+
+    async fn lease_time_to_live(
+        &self,
+        request: Request<pb::LeaseTimeToLiveRequest>,
+    ) -> Reply<pb::LeaseTimeToLiveResponse> {
+        let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
+        let (proxy, lease) = (&self.0.proxy, LeaseId(id.cast_unsigned()));
+        let found = proxy.lease(lease).await.map_err(status_of)?;
+        let holds = match found.filter(|_| keys) {
+            Some(found) => proxy
+                .holds(lease, &found, ETCD_LIST_ITEMS_MAX)
+                .await
+                .map_err(status_of)?,
+            None => Vec::new(),
+        };
+        let key = |(resource, token)| Key { resource, lease, token }.encode();
+        Ok(Response::new(pb::LeaseTimeToLiveResponse {
+            header: self.header(None),
+            id,
+            ttl: found.map_or(-1, |found| seconds(found.expires_in_ms)),
+            granted_ttl: found.map_or(0, |found| seconds(found.ttl_ms)),
+            keys: check_count(holds)?.into_iter().map(key).collect(),
+        }))
+    }
+
+    async fn lease_leases(&self, _: Request<pb::LeaseLeasesRequest>) -> Reply<pb::LeaseLeasesResponse> {
+        let leases = self.0.proxy.leases(ETCD_LIST_ITEMS_MAX).await.map_err(status_of)?;
+        let status = |LeaseId(id)| pb::LeaseStatus { id: id.cast_signed() };
+        Ok(Response::new(pb::LeaseLeasesResponse {
+            header: self.header(None),
+            leases: check_count(leases)?.into_iter().map(status).collect(),
+        }))
+    }
+}

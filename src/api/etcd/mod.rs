@@ -1,0 +1,75 @@
+//! The lease, lock and election services of etcd.
+//!
+//! A lock or an election is kapu's lock of the same name, and a revision is a fencing token. [`crate::client::proxy`]
+//! keeps the leases. There is no key-value store. Clients compare the texts of some errors, so these are etcd's.
+
+mod election;
+mod key;
+mod lease;
+mod lock;
+
+use std::sync::Arc;
+
+use tonic::service::Routes;
+use tonic::{Response, Status};
+
+use super::Entrance;
+use crate::client::ClientError;
+use crate::limits;
+use crate::types::FencingToken;
+use pb::etcdserverpb::ResponseHeader;
+use pb::etcdserverpb::lease_server::LeaseServer;
+use pb::v3electionpb::election_server::ElectionServer;
+use pb::v3lockpb::lock_server::LockServer;
+
+mod pb {
+    include!("../../../proto/etcd/generated.rs");
+}
+
+type Reply<T> = Result<Response<T>, Status>;
+
+#[derive(Clone)]
+struct Etcd(Arc<Entrance>);
+
+pub fn add(routes: Routes, entrance: &Arc<Entrance>) -> Routes {
+    let (etcd, bytes_max) = (Etcd(Arc::clone(entrance)), limits::REQUEST_BYTES_MAX);
+    routes
+        .add_service(LeaseServer::new(etcd.clone()).max_decoding_message_size(bytes_max))
+        .add_service(LockServer::new(etcd.clone()).max_decoding_message_size(bytes_max))
+        .add_service(ElectionServer::new(etcd).max_decoding_message_size(bytes_max))
+}
+
+/// The error for a path that belongs to one of the other services of etcd.
+pub fn not_served(path: &str) -> Option<Status> {
+    path.starts_with("/etcdserverpb.").then(|| {
+        Status::unimplemented(format!(
+            "this is kapu, which has no key-value store and does not serve {path}; use a client that calls etcd's \
+             services Lock, Lease and Election. `etcdctl lock` and Go's package concurrency do not"
+        ))
+    })
+}
+
+impl Etcd {
+    /// The header of a response. Its revision is zero if the response is not about a hold.
+    fn header(&self, hold: Option<FencingToken>) -> Option<ResponseHeader> {
+        Some(ResponseHeader {
+            cluster_id: self.0.backend.cluster().unwrap_or_default().0,
+            member_id: self.0.node.0,
+            revision: hold.unwrap_or_default().0.cast_signed(),
+            raft_term: 0,
+        })
+    }
+}
+
+/// As in etcd, a call that has failed with `UNAVAILABLE` may have taken effect.
+fn status_of(error: ClientError) -> Status {
+    match error {
+        ClientError::InvalidInput(error) => Status::invalid_argument(error.to_string()),
+        ClientError::Full(full) => Status::resource_exhausted(full.to_string()),
+        error => Status::unavailable(error.to_string()),
+    }
+}
+
+fn lease_not_found() -> Status {
+    Status::not_found("etcdserver: requested lease not found")
+}

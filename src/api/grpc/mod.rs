@@ -1,0 +1,47 @@
+//! kapu's own gRPC services, as `proto/kapu/v1` describes them.
+
+mod cluster;
+mod failure;
+mod lock;
+mod pipeline;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tonic::metadata::MetadataMap;
+use tonic::service::Routes;
+
+use super::Entrance;
+use crate::limits;
+use crate::wire::pb::cluster_service_server::ClusterServiceServer;
+use crate::wire::pb::lock_service_server::LockServiceServer;
+use crate::wire::timeout_for_node;
+
+pub fn add(routes: Routes, entrance: &Arc<Entrance>) -> Routes {
+    let lock = LockServiceServer::new(lock::LockApi(Arc::clone(entrance)));
+    let cluster = ClusterServiceServer::new(cluster::ClusterApi(Arc::clone(&entrance.backend)));
+    routes
+        .add_service(lock.max_decoding_message_size(limits::REQUEST_BYTES_MAX))
+        .add_service(cluster.max_decoding_message_size(limits::REQUEST_BYTES_MAX))
+}
+
+/// The time that the node has for a call, so that the reply arrives before its deadline. The header `grpc-timeout` has
+/// up to eight digits and a unit.
+pub fn timeout_of(metadata: &MetadataMap) -> Duration {
+    let text = metadata.get("grpc-timeout").and_then(|value| value.to_str().ok());
+    let parse = |text: &str| {
+        let (count, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+        let count: u32 = count.parse().ok()?;
+        let unit = match unit {
+            "H" => Duration::from_secs(3600),
+            "M" => Duration::from_secs(60),
+            "S" => Duration::from_secs(1),
+            "m" => Duration::from_millis(1),
+            "u" => Duration::from_micros(1),
+            "n" => Duration::from_nanos(1),
+            _ => return None,
+        };
+        Some(unit * count)
+    };
+    text.and_then(parse).map_or(Duration::MAX, timeout_for_node)
+}

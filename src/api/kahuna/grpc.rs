@@ -1,0 +1,134 @@
+//! Kahuna's gRPC service `Locker`.
+
+use std::sync::Arc;
+
+use futures_util::TryStreamExt;
+use tonic::service::Routes;
+use tonic::{Request, Response, Status, Streaming, async_trait};
+
+use super::pb::batch_client_lock_request::Payload as Asked;
+use super::pb::batch_client_lock_response::Payload as Answer;
+use super::pb::locker_server::{Locker, LockerServer};
+use super::pb::{self, BatchType};
+use super::{Call, Operation};
+use crate::api::entrance::{Entrance, Replies};
+use crate::api::grpc::timeout_of;
+use crate::limits;
+
+pub fn add(routes: Routes, entrance: &Arc<Entrance>) -> Routes {
+    let locker = LockerServer::new(LockerApi(Arc::clone(entrance)));
+    routes.add_service(locker.max_decoding_message_size(limits::REQUEST_BYTES_MAX))
+}
+
+#[derive(Clone)]
+struct LockerApi(Arc<Entrance>);
+
+impl LockerApi {
+    /// Answers one request of a batch, and never fails. If the payload is missing or does not match the type, an empty
+    /// payload of that type takes its place, which is invalid input.
+    async fn answer(self, request: pb::BatchClientLockRequest) -> Result<pb::BatchClientLockResponse, Status> {
+        let asked = match (request.r#type(), request.payload) {
+            (BatchType::TryLock, Some(asked @ Asked::TryLock(_)))
+            | (BatchType::ExtendLock, Some(asked @ Asked::ExtendLock(_)))
+            | (BatchType::Unlock, Some(asked @ Asked::Unlock(_)))
+            | (BatchType::GetLock, Some(asked @ Asked::GetLock(_))) => asked,
+            (BatchType::TryLock | BatchType::None, _) => Asked::TryLock(pb::TryLockRequest::default()),
+            (BatchType::ExtendLock, _) => Asked::ExtendLock(pb::ExtendLockRequest::default()),
+            (BatchType::Unlock, _) => Asked::Unlock(pb::UnlockRequest::default()),
+            (BatchType::GetLock, _) => Asked::GetLock(pb::GetLockRequest::default()),
+        };
+        let answer = match asked {
+            Asked::TryLock(asked) => Answer::TryLock(self.try_lock(Request::new(asked)).await?.into_inner()),
+            Asked::ExtendLock(asked) => {
+                Answer::ExtendLock(self.try_extend_lock(Request::new(asked)).await?.into_inner())
+            }
+            Asked::Unlock(asked) => Answer::Unlock(self.unlock(Request::new(asked)).await?.into_inner()),
+            Asked::GetLock(asked) => Answer::GetLock(self.get_lock(Request::new(asked)).await?.into_inner()),
+        };
+        Ok(pb::BatchClientLockResponse {
+            r#type: request.r#type,
+            request_id: request.request_id,
+            payload: Some(answer),
+        })
+    }
+}
+
+#[async_trait]
+impl Locker for LockerApi {
+    async fn try_lock(&self, request: Request<pb::TryLockRequest>) -> Result<Response<pb::TryLockResponse>, Status> {
+        let (timeout, request) = (timeout_of(request.metadata()), request.into_inner());
+        let call = Call {
+            operation: Operation::TryLock {
+                expires_ms: request.expires_ms,
+            },
+            resource: &request.resource,
+            owner: &request.owner,
+            durability: request.durability,
+        };
+        let reply = call.answer(&self.0, timeout).await;
+        Ok(Response::new(pb::TryLockResponse {
+            served_from: reply.served_from,
+            r#type: reply.r#type,
+            fencing_token: reply.fencing_token,
+        }))
+    }
+
+    async fn try_extend_lock(
+        &self,
+        request: Request<pb::ExtendLockRequest>,
+    ) -> Result<Response<pb::ExtendLockResponse>, Status> {
+        let (timeout, request) = (timeout_of(request.metadata()), request.into_inner());
+        let call = Call {
+            operation: Operation::Extend {
+                expires_ms: request.expires_ms,
+            },
+            resource: &request.resource,
+            owner: request.owner(),
+            durability: request.durability,
+        };
+        let reply = call.answer(&self.0, timeout).await;
+        Ok(Response::new(pb::ExtendLockResponse {
+            served_from: reply.served_from,
+            r#type: reply.r#type,
+            fencing_token: reply.fencing_token,
+        }))
+    }
+
+    async fn unlock(&self, request: Request<pb::UnlockRequest>) -> Result<Response<pb::UnlockResponse>, Status> {
+        let (timeout, request) = (timeout_of(request.metadata()), request.into_inner());
+        let call = Call {
+            operation: Operation::Unlock,
+            resource: &request.resource,
+            owner: request.owner(),
+            durability: request.durability,
+        };
+        let reply = call.answer(&self.0, timeout).await;
+        Ok(Response::new(pb::UnlockResponse {
+            served_from: reply.served_from,
+            r#type: reply.r#type,
+        }))
+    }
+
+    async fn get_lock(&self, request: Request<pb::GetLockRequest>) -> Result<Response<pb::GetLockResponse>, Status> {
+        let (timeout, request) = (timeout_of(request.metadata()), request.into_inner());
+        let call = Call {
+            operation: Operation::Get,
+            resource: &request.resource,
+            owner: &[],
+            durability: request.durability,
+        };
+        Ok(Response::new(call.answer(&self.0, timeout).await))
+    }
+
+    type BatchClientLockRequestsStream = Replies<pb::BatchClientLockResponse>;
+
+    async fn batch_client_lock_requests(
+        &self,
+        requests: Request<Streaming<pb::BatchClientLockRequest>>,
+    ) -> Result<Response<Self::BatchClientLockRequestsStream>, Status> {
+        let api = self.clone();
+        let answers = requests.into_inner().map_ok(move |request| api.clone().answer(request));
+        let answers = answers.try_buffer_unordered(limits::STREAM_REQUESTS_MAX);
+        Ok(Response::new(self.0.replies(answers)))
+    }
+}

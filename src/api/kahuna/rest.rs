@@ -1,0 +1,63 @@
+//! Kahuna's REST calls below `/v1/locks`.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::State;
+use axum::routing::{MethodRouter, post};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{Call, Operation};
+use crate::api::Entrance;
+use crate::api::rest::Json;
+use crate::service::TIMEOUT_DEFAULT;
+
+/// The body of all four calls.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Body {
+    resource: Option<String>,
+    /// In base64. Some versions of the client use the other name.
+    #[serde(alias = "lockId")]
+    owner: Option<String>,
+    expires_ms: i32,
+    durability: i32,
+}
+
+pub fn router() -> Router<Arc<Entrance>> {
+    Router::new()
+        .route(
+            "/v1/locks/try-lock",
+            route(|expires_ms| Operation::TryLock { expires_ms }),
+        )
+        .route(
+            "/v1/locks/try-extend",
+            route(|expires_ms| Operation::Extend { expires_ms }),
+        )
+        .route("/v1/locks/try-unlock", route(|_| Operation::Unlock))
+        .route("/v1/locks/get-info", route(|_| Operation::Get))
+}
+
+fn route(operation: fn(i32) -> Operation) -> MethodRouter<Arc<Entrance>> {
+    post(move |State(entrance), Json(body): Json<Body>| answer(entrance, operation(body.expires_ms), body))
+}
+
+async fn answer(entrance: Arc<Entrance>, operation: Operation, body: Body) -> Json<Value> {
+    let owner = body.owner.and_then(|owner| BASE64_STANDARD.decode(owner).ok());
+    let call = Call {
+        operation,
+        resource: &body.resource.unwrap_or_default(),
+        owner: &owner.unwrap_or_default(),
+        durability: body.durability,
+    };
+    let reply = call.answer(&entrance, TIMEOUT_DEFAULT).await;
+    let mut json =
+        json!({ "servedFrom": reply.served_from(), "type": reply.r#type, "fencingToken": reply.fencing_token });
+    if matches!(operation, Operation::Get) {
+        json["owner"] = reply.owner.map(|owner| BASE64_STANDARD.encode(owner)).into();
+        json["expires"] = json!({ "n": reply.expires_node, "l": reply.expires_physical, "c": reply.expires_counter });
+    }
+    Json(json)
+}

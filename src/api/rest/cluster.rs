@@ -1,0 +1,53 @@
+//! The REST call that shows the cluster, so that a client finds its id and its other nodes.
+
+use axum::extract::State;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::{Json, Node};
+use crate::api::health::not_ready;
+use crate::status::NodeInfo;
+
+#[derive(Serialize, ToSchema)]
+pub struct Status {
+    /// The name of the cluster.
+    cluster: String,
+    /// The value for the header `kapu-cluster`.
+    cluster_id: String,
+    /// The node that has replied.
+    node: u64,
+    /// Why this node is not ready, if it is not.
+    not_ready: Option<String>,
+    nodes: Vec<Member>,
+    /// The node that leads each partition, if this node knows it.
+    leaders: Vec<Option<u64>>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Member {
+    node: u64,
+    /// The address for clients; empty if it is not known.
+    address: String,
+}
+
+/// Show the cluster, as this node knows it
+#[utoipa::path(get, path = "/v1/status", responses((status = OK, body = Status)))]
+pub async fn status(State(entrance): Node) -> Json<Status> {
+    let status = entrance.backend.status();
+    let member = |info: NodeInfo| Member {
+        node: info.node.0,
+        address: info.client_address,
+    };
+    Json(Status {
+        not_ready: not_ready(&status),
+        cluster: status.cluster,
+        cluster_id: status.cluster_id.to_string(),
+        node: status.node_id.0,
+        nodes: status.nodes.into_iter().map(member).collect(),
+        leaders: status
+            .partitions
+            .iter()
+            .map(|replica| Some(replica.leader?.0))
+            .collect(),
+    })
+}

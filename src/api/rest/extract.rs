@@ -1,0 +1,77 @@
+//! Reads bodies and query strings within their limits, and reports each mistake as a [`Problem`].
+
+use axum::body::{Body, to_bytes};
+use axum::extract::{FromRequest, FromRequestParts, Request};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, ORIGIN};
+use http::request::Parts;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::problem::{Kind, Problem};
+use crate::clock::{Clock, SystemClock};
+use crate::limits::{BODY_BYTES_MAX, BODY_TIME_MAX};
+
+/// A body in JSON. A request needs no content type, so that `curl -d` works. A reply ends with a line break.
+pub struct Json<T>(pub T);
+
+impl<T: DeserializeOwned, S: Sync> FromRequest<S> for Json<T> {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
+        parse(&read(request).await?).map(Self)
+    }
+}
+
+impl<T: Serialize> IntoResponse for Json<T> {
+    fn into_response(self) -> Response {
+        let text = serde_json::to_string(&self.0).expect("all replies are JSON") + "\n";
+        ([(CONTENT_TYPE, "application/json")], Body::from(text)).into_response()
+    }
+}
+
+/// The body of a call that changes something. Browsers are refused: otherwise any web page could free the locks of a
+/// cluster that the machine of its visitor reaches.
+pub async fn read(request: Request) -> Result<Bytes, Problem> {
+    if request.headers().contains_key(ORIGIN) {
+        return Err(Problem::new(
+            Kind::Forbidden,
+            "web pages may not change locks; send the call without the header Origin",
+        ));
+    }
+    let detail = tokio::select! {
+        biased;
+        body = to_bytes(request.into_body(), BODY_BYTES_MAX) => match body {
+            Ok(body) => return Ok(body),
+            Err(error) => format!("cannot read the body, which may have up to {BODY_BYTES_MAX} bytes: {error}"),
+        },
+        () = SystemClock.sleep(BODY_TIME_MAX) => format!("the body has not arrived within {BODY_TIME_MAX:?}"),
+    };
+    Err(Problem::new(Kind::InvalidInput, detail))
+}
+
+pub fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
+    if !body.trim_ascii_start().starts_with(b"{") {
+        return Err(Problem::new(
+            Kind::InvalidInput,
+            "the body must be a JSON object; /openapi.json describes its fields",
+        ));
+    }
+    let parsed = axum::Json::from_bytes(body).map_err(|error| Problem::new(Kind::InvalidInput, error.body_text()));
+    Ok(parsed?.0)
+}
+
+/// The parameters in a query string.
+pub struct Params<T>(pub T);
+
+impl<T: DeserializeOwned, S: Sync> FromRequestParts<S> for Params<T> {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
+        match axum::extract::Query::try_from_uri(&parts.uri) {
+            Ok(query) => Ok(Self(query.0)),
+            Err(error) => Err(Problem::new(Kind::InvalidInput, error.body_text())),
+        }
+    }
+}

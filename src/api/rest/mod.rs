@@ -1,0 +1,105 @@
+//! kapu's own REST API, and the locks of Terraform.
+//!
+//! The comments of the handlers and of their types are the OpenAPI description. A call succeeds only if it has done
+//! what it was asked to do, so a busy lock is an error here: `curl --fail` must not go on without the lock.
+
+mod cluster;
+mod commands;
+mod extract;
+mod problem;
+mod queries;
+mod terraform;
+mod watch;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::middleware::{self, Next};
+use axum::response::{AppendHeaders, IntoResponse, Response};
+use axum::routing::{any, get};
+use serde::Serialize;
+use utoipa::OpenApi;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::entrance::{Answered, CLUSTER_KEY, Entrance, LEADER_KEY};
+use crate::lock::{self, Outcome};
+use crate::service::TIMEOUT_DEFAULT;
+pub use extract::Json;
+use problem::{Kind, Problem};
+
+type Node = State<Arc<Entrance>>;
+
+#[derive(OpenApi)]
+#[openapi(
+    info(
+        title = "kapu",
+        description = "Distributed locks with leases and fencing tokens. Any node answers any call. Send the id of the \
+            cluster in the header `kapu-cluster`, so that nodes of other clusters refuse the call. The header \
+            `kapu-leader-address` of a reply names the node that answers faster. The limits of texts count bytes of UTF-8."
+    ),
+    components(schemas(Problem, watch::LockEvent))
+)]
+struct Description;
+
+pub fn router(entrance: &Arc<Entrance>) -> Router<Arc<Entrance>> {
+    let (router, mut description) = OpenApiRouter::with_openapi(Description::openapi())
+        .routes(routes!(commands::lock, queries::get))
+        .routes(routes!(commands::extend))
+        .routes(routes!(commands::keep_alive))
+        .routes(routes!(commands::set_info))
+        .routes(routes!(commands::unlock))
+        .routes(routes!(commands::force_release))
+        .routes(routes!(queries::list))
+        .routes(routes!(watch::watch))
+        .routes(routes!(cluster::status))
+        .split_for_parts();
+    problem::describe(&mut description);
+    let description = serde_json::to_value(description).expect("the description is JSON");
+    let description = Arc::new(description);
+    router
+        .route("/v1/terraform/{*resource}", any(terraform::answer))
+        .route_layer(middleware::from_fn_with_state(Arc::clone(entrance), check_cluster))
+        .route("/openapi.json", get(async move || Json(&*description).into_response()))
+}
+
+async fn check_cluster(State(entrance): Node, request: Request, next: Next) -> Result<Response, Problem> {
+    if let Some(value) = request.headers().get(CLUSTER_KEY) {
+        let cluster = String::from_utf8_lossy(value.as_bytes()).parse();
+        let invalid = |error| Problem::new(Kind::InvalidInput, format!("the header {CLUSTER_KEY}: {error}"));
+        entrance.check_cluster(cluster.map_err(invalid)?)?;
+    }
+    Ok(next.run(request).await)
+}
+
+pub fn wrong_path(path: &str) -> Problem {
+    Problem::new(
+        Kind::WrongPath,
+        format!("kapu does not serve {path}; /openapi.json describes its calls"),
+    )
+}
+
+pub async fn wrong_method(method: http::Method) -> Problem {
+    Problem::new(
+        Kind::WrongMethod,
+        format!("this path does not accept {method}; the header Allow names its methods"),
+    )
+}
+
+/// Executes one request. `reply` returns the body for the outcome that means success, and gives others back.
+async fn answer<T: Serialize>(
+    entrance: &Entrance,
+    request: lock::Request,
+    reply: impl FnOnce(Outcome) -> Result<T, Outcome>,
+) -> Result<Response, Problem> {
+    Ok(respond(entrance.request(request, TIMEOUT_DEFAULT).await?, reply))
+}
+
+fn respond<T: Serialize>(answered: Answered, reply: impl FnOnce(Outcome) -> Result<T, Outcome>) -> Response {
+    let leader = answered
+        .leader
+        .and_then(|leader| http::HeaderValue::try_from(leader).ok());
+    let body = reply(answered.outcome).map(Json).map_err(Problem::from);
+    (AppendHeaders(leader.map(|leader| (LEADER_KEY, leader))), body).into_response()
+}

@@ -1,0 +1,169 @@
+//! The errors of the REST API, as in RFC 9457.
+
+use axum::response::{IntoResponse, Response};
+use http::StatusCode;
+use http::header::CONTENT_TYPE;
+use serde::Serialize;
+use utoipa::ToSchema;
+use utoipa::openapi::{Content, OpenApi, Ref, ResponseBuilder};
+
+use super::Json;
+use super::queries::Holder;
+use crate::client::ClientError;
+use crate::error::RequestError;
+use crate::lock::Outcome;
+use crate::types::InvalidInput;
+
+const MEDIA_TYPE: &str = "application/problem+json";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    InvalidInput,
+    Forbidden,
+    WrongPath,
+    NotHeld,
+    WrongMethod,
+    OtherHolder,
+    Compacted,
+    OtherCluster,
+    Busy,
+    Full,
+    Unavailable,
+    Unknown,
+}
+
+/// Each kind with its status, the end of its type, and its title.
+#[rustfmt::skip]
+const KINDS: [(Kind, u16, &str, &str); 12] = [
+    (Kind::InvalidInput, 400, "invalid-input", "The call is invalid"),
+    (Kind::Forbidden, 403, "forbidden", "The call is not allowed"),
+    (Kind::WrongPath, 404, "wrong-path", "There is no such path"),
+    (Kind::NotHeld, 404, "not-held", "The lock is not held"),
+    (Kind::WrongMethod, 405, "wrong-method", "The path has no such method"),
+    (Kind::OtherHolder, 409, "other-holder", "The lock has another holder"),
+    (Kind::Compacted, 410, "compacted", "Some events are not known any more"),
+    (Kind::OtherCluster, 421, "other-cluster", "The node belongs to another cluster"),
+    (Kind::Busy, 423, "busy", "The lock is busy"),
+    (Kind::Full, 429, "full", "A limit is reached"),
+    (Kind::Unavailable, 503, "unavailable", "The call had no effect; repeat it at any node"),
+    (Kind::Unknown, 504, "unknown", "The call may have taken effect; repeat it at any node"),
+];
+
+/// Why a call has failed. Only with the status 504 may it have taken effect.
+#[derive(Serialize, ToSchema)]
+pub struct Problem {
+    /// The kind of the error, for programs.
+    #[schema(example = "urn:kapu:busy")]
+    r#type: String,
+    title: &'static str,
+    status: u16,
+    /// What was wrong, for people.
+    detail: String,
+    /// The first holder of a busy lock.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    holder: Option<Box<Holder>>,
+}
+
+impl Problem {
+    pub fn new(kind: Kind, detail: impl ToString) -> Self {
+        let (_, status, name, title) = KINDS
+            .into_iter()
+            .find(|row| row.0 == kind)
+            .expect("each kind has a row");
+        Self {
+            r#type: format!("urn:kapu:{name}"),
+            title,
+            status,
+            detail: detail.to_string(),
+            holder: None,
+        }
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let status = StatusCode::from_u16(self.status).expect("the table has valid codes");
+        (status, [(CONTENT_TYPE, MEDIA_TYPE)], Json(self)).into_response()
+    }
+}
+
+/// Adds the errors to each call of the description.
+pub fn describe(description: &mut OpenApi) {
+    let kinds = KINDS.map(|(_, status, name, title)| format!("- {status} `urn:kapu:{name}`: {title}."));
+    let content = Content::new(Some(Ref::from_schema_name("Problem")));
+    let response = ResponseBuilder::new()
+        .description(kinds.join("\n"))
+        .content(MEDIA_TYPE, content);
+    let components = description.components.get_or_insert_default();
+    components
+        .responses
+        .insert("Problem".to_owned(), response.build().into());
+    let paths = description.paths.paths.values_mut();
+    for call in paths.flat_map(|path| [&mut path.get, &mut path.post]).flatten() {
+        let responses = &mut call.responses.responses;
+        responses.extend(["4XX", "5XX"].map(|codes| (codes.to_owned(), Ref::from_response_name("Problem").into())));
+    }
+}
+
+impl From<InvalidInput> for Problem {
+    fn from(error: InvalidInput) -> Self {
+        Self::new(Kind::InvalidInput, error)
+    }
+}
+
+impl From<RequestError> for Problem {
+    fn from(error: RequestError) -> Self {
+        let kind = match error {
+            RequestError::InvalidInput(_) => Kind::InvalidInput,
+            RequestError::Full(_) => Kind::Full,
+            RequestError::OtherCluster(_) => Kind::OtherCluster,
+            _ if error.is_definite() => Kind::Unavailable,
+            _ => Kind::Unknown,
+        };
+        Self::new(kind, error)
+    }
+}
+
+impl From<ClientError> for Problem {
+    fn from(error: ClientError) -> Self {
+        let kind = match error {
+            ClientError::InvalidInput(_) => Kind::InvalidInput,
+            ClientError::Full(_) => Kind::Full,
+            ClientError::Compacted => Kind::Compacted,
+            _ if error.is_definite() => Kind::Unavailable,
+            _ => Kind::Unknown,
+        };
+        Self::new(kind, error)
+    }
+}
+
+/// An outcome that is not the one that the call wanted.
+impl From<Outcome> for Problem {
+    fn from(outcome: Outcome) -> Self {
+        match outcome {
+            Outcome::Busy(holder) => {
+                let detail = format!(
+                    "the lock is held by {}, whose lease ends in {} ms",
+                    holder.owner, holder.expires_in_ms
+                );
+                Self {
+                    holder: Some(Box::new(holder.into())),
+                    ..Self::new(Kind::Busy, detail)
+                }
+            }
+            Outcome::Paused { ends_in_ms } => Self::new(
+                Kind::Unavailable,
+                format!("the cluster was recovered, and grants no locks for {ends_in_ms} ms"),
+            ),
+            Outcome::LockDoesNotExist => Self::new(
+                Kind::NotHeld,
+                "it was never taken, it was released, or its lease has ended",
+            ),
+            Outcome::InvalidOwner => Self::new(
+                Kind::OtherHolder,
+                "no hold has this owner and this fencing token; if you held the lock, you have lost it",
+            ),
+            outcome => ClientError::unexpected(&outcome).into(),
+        }
+    }
+}

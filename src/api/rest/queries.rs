@@ -1,0 +1,152 @@
+//! The REST calls that show holders and waiters.
+
+use axum::extract::State;
+use axum::response::Response;
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::extract::Params;
+use super::problem::{Kind, Problem};
+use super::{Json, Node, answer};
+use crate::limits::PAGE_ITEMS_MAX;
+use crate::lock::{self, ListRange, Outcome, Query, Request};
+use crate::types::{Resource, check_prefix};
+
+#[derive(Serialize, ToSchema)]
+pub struct Holder {
+    /// In hexadecimal if it is not a printable text.
+    owner: String,
+    info: String,
+    /// Zero for a waiter.
+    fencing_token: u64,
+    held_for_ms: u64,
+    expires_in_ms: u64,
+    /// The owner has lost the lock, which stays closed for `expires_in_ms`.
+    is_lost: bool,
+}
+
+impl From<lock::Holder> for Holder {
+    fn from(holder: lock::Holder) -> Self {
+        Self {
+            owner: holder.owner.to_string(),
+            info: holder.info.to_string(),
+            fencing_token: holder.fencing_token.0,
+            held_for_ms: holder.held_for_ms,
+            expires_in_ms: holder.expires_in_ms,
+            is_lost: holder.is_lost,
+        }
+    }
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct Get {
+    /// The name of the lock.
+    #[param(min_length = 1, max_length = 1024)]
+    resource: String,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Held {
+    /// The first of the holders.
+    holder: Holder,
+    holders: u64,
+    waiters: u64,
+}
+
+/// Show the holder of a lock
+///
+/// A free lock is the error 404.
+#[utoipa::path(get, path = "/v1/lock", params(Get), responses((status = OK, body = Held)))]
+pub async fn get(State(entrance): Node, Params(params): Params<Get>) -> Result<Response, Problem> {
+    let resource = Resource::new(&params.resource)?;
+    let reply = |outcome| match outcome {
+        Outcome::Got {
+            holder,
+            holders,
+            waiters,
+        } => Ok(Held {
+            holder: holder.into(),
+            holders,
+            waiters,
+        }),
+        other => Err(other),
+    };
+    answer(&entrance, Request::Query(Query::Get { resource }), reply).await
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct List {
+    /// Only locks whose names begin with this text.
+    #[serde(default)]
+    #[param(max_length = 1024)]
+    prefix: String,
+    /// Lists the waiters and not the holders.
+    #[serde(default)]
+    waiting: bool,
+    /// The value of `next` in the page before.
+    after: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct Page {
+    /// Up to 1000, ordered by the names of their locks.
+    items: Vec<Item>,
+    /// If there may be more items: the value of `after` for the next page.
+    next: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Item {
+    resource: String,
+    /// The slot of a holder; for a waiter, a number that grows along the line.
+    number: u64,
+    permits: u32,
+    #[serde(flatten)]
+    holder: Holder,
+}
+
+/// List holders or waiters
+#[utoipa::path(get, path = "/v1/locks", params(List), responses((status = OK, body = Page)))]
+pub async fn list(State(entrance): Node, Params(params): Params<List>) -> Result<Json<Page>, Problem> {
+    let range = ListRange {
+        waiters: params.waiting,
+        prefix: check_prefix(&params.prefix)?,
+        after: params.after.as_deref().map(decode_after).transpose()?,
+    };
+    let (mut list, mut items) = (entrance.proxy.client().list_range(range).await?, Vec::new());
+    while items.len() < PAGE_ITEMS_MAX
+        && let Some(item) = list.next().await?
+    {
+        items.push(Item {
+            resource: item.resource.to_string(),
+            number: item.number,
+            permits: item.permits.0,
+            holder: item.holder.into(),
+        });
+    }
+    let next = items.get(PAGE_ITEMS_MAX - 1).map(encode_after);
+    Ok(Json(Page { items, next }))
+}
+
+fn encode_after(last: &Item) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(format!("{}/{}", last.number, last.resource))
+}
+
+fn decode_after(text: &str) -> Result<(Resource, u64), Problem> {
+    let parse = || {
+        let text = String::from_utf8(BASE64_URL_SAFE_NO_PAD.decode(text).ok()?).ok()?;
+        let (number, resource) = text.split_once('/')?;
+        Some((Resource::new(resource).ok()?, number.parse().ok()?))
+    };
+    parse().ok_or_else(|| {
+        Problem::new(
+            Kind::InvalidInput,
+            "`after` must be the value of `next` in the page before",
+        )
+    })
+}

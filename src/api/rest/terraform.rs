@@ -1,0 +1,86 @@
+//! The methods `LOCK` and `UNLOCK` of Terraform's backend `http`.
+//!
+//! The body describes the run of Terraform. Its field `ID` is the owner, and the whole body is the information of the
+//! hold. Terraform never renews a lock, so the lease is the longest one by default. kapu does not store the state.
+
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, Request as HttpRequest, State};
+use axum::response::{IntoResponse, Response};
+use http::StatusCode;
+use http::header::ALLOW;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::extract::{Params, parse, read};
+use super::problem::{Kind, Problem};
+use super::{Json, Node};
+use crate::api::Entrance;
+use crate::limits;
+use crate::lock::{Acquire, Command, HoldId, Holder, Outcome, Request};
+use crate::service::TIMEOUT_DEFAULT;
+use crate::types::{AcquisitionId, Info, Owner, Resource, check_ttl};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Lease {
+    ttl_ms: Option<u64>,
+}
+
+#[derive(Deserialize)]
+struct Run {
+    #[serde(rename = "ID")]
+    id: String,
+}
+
+pub async fn answer(
+    State(entrance): Node,
+    path: Result<Path<String>, PathRejection>,
+    Params(lease): Params<Lease>,
+    request: HttpRequest,
+) -> Result<Response, Problem> {
+    let resource = Resource::new(&path.map_err(|error| Problem::new(Kind::InvalidInput, error))?)?;
+    let (method, body) = (request.method().clone(), read(request).await?);
+    let outcome = match method.as_str() {
+        "LOCK" => {
+            let ttl_ms = check_ttl(lease.ttl_ms.unwrap_or(limits::TTL_MS_MAX))?;
+            let wanted = Acquire::new(resource, owner_of(&body)?, ttl_ms, AcquisitionId::default());
+            let info = Info::new(&String::from_utf8_lossy(&body))?;
+            execute(&entrance, Acquire { info, ..wanted }.into()).await?
+        }
+        // Some versions of `terraform force-unlock` do not send the id. The lock may belong to a later run by now.
+        "UNLOCK" if body.is_empty() => {
+            let detail = format!("the call names no lock ID; use `kapu unlock {resource} --owner ID`");
+            return Err(Problem::new(Kind::InvalidInput, detail));
+        }
+        "UNLOCK" => {
+            let (owner, hold) = (owner_of(&body)?, HoldId::Any);
+            execute(&entrance, Request::Command(Command::Unlock { resource, owner, hold })).await?
+        }
+        _ => {
+            let detail = "kapu does not store the state; use this URL only as lock_address and unlock_address";
+            return Ok(([(ALLOW, "LOCK, UNLOCK")], Problem::new(Kind::WrongMethod, detail)).into_response());
+        }
+    };
+    match outcome {
+        Outcome::Locked { .. } | Outcome::Unlocked => Ok(StatusCode::OK.into_response()),
+        // Terraform repeats a call whose reply was lost.
+        Outcome::LockDoesNotExist if method == "UNLOCK" => Ok(StatusCode::OK.into_response()),
+        Outcome::Busy(holder) => Ok((StatusCode::LOCKED, Json(describe(&holder))).into_response()),
+        outcome => Err(outcome.into()),
+    }
+}
+
+async fn execute(entrance: &Entrance, request: Request) -> Result<Outcome, Problem> {
+    Ok(entrance.request(request, TIMEOUT_DEFAULT).await?.outcome)
+}
+
+fn owner_of(body: &[u8]) -> Result<Owner, Problem> {
+    Ok(Owner::new(parse::<Run>(body)?.id.as_bytes())?)
+}
+
+/// A holder as Terraform shows it, also one that uses another protocol.
+fn describe(holder: &Holder) -> Value {
+    let (id, info) = (holder.owner.to_string(), holder.info.as_str());
+    let run = serde_json::from_str::<Value>(info).ok().filter(|run| run["ID"] == id);
+    run.unwrap_or_else(|| json!({ "ID": id, "Who": info }))
+}

@@ -1,0 +1,98 @@
+//! The events of locks as server-sent events.
+
+use std::convert::Infallible;
+
+use axum::extract::State;
+use axum::response::IntoResponse;
+use axum::response::sse::{Event, KeepAlive, Sse};
+use futures_util::{StreamExt, stream};
+use http::HeaderMap;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::Node;
+use super::extract::Params;
+use super::problem::{Kind, Problem};
+use crate::client::{ClientError, Watch};
+use crate::types::check_prefix;
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct Selection {
+    /// Only locks whose names begin with this text.
+    #[serde(default)]
+    #[param(max_length = 1024)]
+    prefix: String,
+    /// Continues after the event with this id, at any node. The header `Last-Event-ID` overrides it.
+    after: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct LockEvent {
+    /// One of queued, left, granted, extended, updated, released, expired and forced.
+    kind: String,
+    resource: String,
+    owner: String,
+    info: String,
+    /// Zero for a waiter.
+    fencing_token: u64,
+    /// The time left of the lease. With expired and forced, the time for which the lock stays closed.
+    expires_in_ms: u64,
+    /// When it happened, in milliseconds since the Unix epoch.
+    at_ms: u64,
+}
+
+/// Watch locks
+///
+/// The first event has the name `started`: list the locks after it, if you need their present state. The data of each
+/// event without a name is a `LockEvent`. After `compacted`, some events are missing: list the locks again. After
+/// `failed`, the stream ends: continue with the last id. The data of these two is a `Problem`.
+#[utoipa::path(get, path = "/v1/watch", params(Selection), responses((status = OK, content_type = "text/event-stream")))]
+pub async fn watch(
+    State(entrance): Node,
+    headers: HeaderMap,
+    Params(selection): Params<Selection>,
+) -> Result<impl IntoResponse, Problem> {
+    let (client, prefix) = (entrance.proxy.client(), check_prefix(&selection.prefix)?);
+    let last = headers
+        .get("last-event-id")
+        .map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
+    let watch = match last.or(selection.after) {
+        None => client.watch(&prefix).await?,
+        Some(id) => {
+            let position = id.parse().map_err(|error| Problem::new(Kind::InvalidInput, error))?;
+            client.watch_after(&prefix, &position).await?
+        }
+    };
+    let started = event(&watch, serde_json::Map::new()).event("started");
+    let events = stream::iter([started]).chain(stream::unfold(Some(watch), next));
+    let events = events.take_until(entrance.stopped()).map(Ok::<_, Infallible>);
+    Ok(Sse::new(events).keep_alive(KeepAlive::default()))
+}
+
+/// The next event, and the watch if it continues.
+async fn next(watch: Option<Watch>) -> Option<(Event, Option<Watch>)> {
+    let mut watch = watch?;
+    Some(match watch.next().await {
+        Ok(seen) => {
+            let data = LockEvent {
+                kind: seen.kind.to_string(),
+                resource: seen.resource.to_string(),
+                owner: seen.owner.to_string(),
+                info: seen.info.to_string(),
+                fencing_token: seen.fencing_token.0,
+                expires_in_ms: seen.expires_in_ms,
+                at_ms: seen.at_ms,
+            };
+            (event(&watch, data), Some(watch))
+        }
+        Err(error @ ClientError::Compacted) => (event(&watch, Problem::from(error)).event("compacted"), Some(watch)),
+        Err(error) => (event(&watch, Problem::from(error)).event("failed"), None),
+    })
+}
+
+fn event(watch: &Watch, data: impl Serialize) -> Event {
+    let event = Event::default().id(watch.position().to_string());
+    event.json_data(data).expect("all events are JSON")
+}

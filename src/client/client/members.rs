@@ -1,0 +1,36 @@
+//! Keeps the endpoints up to date: the members of the cluster, and whether a leader replies to this client again.
+
+use std::sync::Arc;
+
+use super::{Client, STATUS_TIMEOUT_MAX, lock};
+use crate::client::endpoint::Endpoint;
+use crate::client::refresh::addresses;
+use crate::types::ClusterId;
+
+impl Client {
+    /// Updates the list of members in the background, from the status of the node at `endpoint`. The list of a node
+    /// that leads no partition may be outdated.
+    pub(super) fn refresh_members(&self, endpoint: &Endpoint, is_leader: bool) {
+        let core = Arc::clone(&self.core);
+        let (endpoint, call) = (
+            endpoint.clone(),
+            core.env.caller.status(endpoint.as_str(), STATUS_TIMEOUT_MAX),
+        );
+        let look = async move {
+            // A failure is ignored: the next update follows after an interval.
+            let Ok(status) = call.await else { return };
+            let is_founding = status.cluster_id == ClusterId::default() && !status.waits_for.is_empty();
+            *lock(&core.founding) = is_founding.then(|| status.waits_for.clone());
+            if !core.is_of_cluster(&status) {
+                return;
+            }
+            let mut router = lock(&core.router);
+            router.replied(&endpoint, &status);
+            match is_leader {
+                true => router.update_members(status.map_revision, addresses(&status)),
+                false => router.add_members(addresses(&status)),
+            }
+        };
+        self.core.env.spawn.spawn("client refresh", Box::pin(look));
+    }
+}

@@ -1,0 +1,393 @@
+//! Leases as etcd has them: one id owns locks in any partition, and one keep-alive renews them all.
+//!
+//! A session owns locks in one partition only. So a lease is a session in its *home* partition, and one more session in
+//! each other partition in which it has wanted a lock. The home session owns a *link* to each of those:
+//!
+//! | lock | partition | owner | information |
+//! |---|---|---|---|
+//! | `.session/2/lease/ID` | 2, the home | `lease ID` | the ttl in milliseconds |
+//! | `.session/2/lease/ID/5` | 2 | `.session/2/lease/ID` | the token of the session in 5, later followed by ` ready` |
+//! | `.session/5/lease/ID` | 5 | `lease ID` | |
+//! | `orders/42` | 5 | `.session/5/lease/ID` | |
+//!
+//! **A lock lasts at least as long as the last successful keep-alive of its lease has promised.** A keep-alive first
+//! renews the home session, then reads the links, and succeeds only if it has renewed all their sessions. A new session
+//! is first linked, and then renewed to what is left of the home session. So a concurrent keep-alive finds the link, or
+//! the new session gets its time. Only then is the link ready, and only a session with a ready link takes locks.
+
+use std::fmt;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+
+use super::Proxy;
+use crate::client::ClientError;
+use crate::limits;
+use crate::lock::{Acquire, Command, HoldId, ListRange, Listed, Outcome, Request};
+use crate::types::{AcquisitionId, FencingToken, Info, Owner, PartitionId, Resource, SESSION_PREFIX, check_ttl};
+
+/// The end of the information of a link whose session may take locks.
+const READY: &str = " ready";
+
+/// Identifies a lease. Its home partition is this number modulo the number of partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaseId(pub u64);
+
+impl fmt::Display for LeaseId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl LeaseId {
+    /// The lease that a session with this name belongs to.
+    #[must_use]
+    pub fn of_session(name: &str) -> Option<Self> {
+        let (_, id) = name.split_once("/lease/")?;
+        u64::from_str_radix(id, 16).ok().map(Self)
+    }
+
+    /// The name of its session in a partition.
+    fn session(self, partition: PartitionId) -> Resource {
+        Resource::new(&format!("{}{self}", sessions_prefix(partition))).expect("the name is short")
+    }
+
+    /// The owner of its sessions.
+    fn session_owner(self) -> Owner {
+        Owner::new(format!("lease {self}").as_bytes()).expect("the name is short")
+    }
+
+    /// The owner of its locks in a partition.
+    fn lock_owner(self, partition: PartitionId) -> Owner {
+        Owner::new(self.session(partition).as_str().as_bytes()).expect("the name is short")
+    }
+}
+
+fn sessions_prefix(partition: PartitionId) -> String {
+    format!("{SESSION_PREFIX}{partition}/lease/")
+}
+
+/// A lease that has not ended.
+#[derive(Clone, Copy, Debug)]
+pub struct Lease {
+    /// The time that each keep-alive gives it.
+    pub ttl_ms: u64,
+    /// The time that is left.
+    pub expires_in_ms: u64,
+    home: Session,
+}
+
+/// One session of a lease. The token distinguishes it from earlier ones with the same name.
+#[derive(Clone, Copy, Debug)]
+struct Session {
+    partition: PartitionId,
+    token: FencingToken,
+}
+
+/// All methods fail with a [`ClientError`] if a partition does not reply in time, or if a limit is reached.
+impl Proxy {
+    /// Creates a lease with a random id, which is positive as a signed number.
+    pub async fn grant(&self, ttl_ms: u64) -> Result<LeaseId, ClientError> {
+        loop {
+            let id = LeaseId((self.client.new_acquisition().0 >> 1).max(1));
+            let answer = self
+                .client
+                .perform(&self.home_request(id, ttl_ms)?, self.client.timeout())
+                .await?;
+            // A lost attempt may arrive after the end of the lease, and bring it back without its locks.
+            if granted(&answer.outcome)?.is_some() && !answer.in_doubt {
+                return Ok(id);
+            }
+        }
+    }
+
+    /// Creates a lease with this id. Returns false if it exists.
+    pub async fn grant_as(&self, id: LeaseId, ttl_ms: u64) -> Result<bool, ClientError> {
+        let outcome = self.client.request(self.home_request(id, ttl_ms)?).await?;
+        Ok(granted(&outcome)?.is_some())
+    }
+
+    fn home_request(&self, id: LeaseId, ttl_ms: u64) -> Result<Request, ClientError> {
+        let (session, acquisition) = (id.session(self.home(id)), self.client.new_acquisition());
+        let wanted = Acquire::new(session, id.session_owner(), check_ttl(ttl_ms)?, acquisition);
+        let info = Info::new(&ttl_ms.to_string())?;
+        Ok(Acquire { info, ..wanted }.into())
+    }
+
+    /// The lease with this id, if it exists.
+    pub async fn lease(&self, id: LeaseId) -> Result<Option<Lease>, ClientError> {
+        let partition = self.home(id);
+        let holder = self.client.holder(id.session(partition).as_str()).await?;
+        Ok(holder.and_then(|holder| {
+            Some(Lease {
+                // Any client can take a lock with this name, and write anything here.
+                ttl_ms: check_ttl(holder.info.as_str().parse().ok()?).ok()?,
+                expires_in_ms: holder.expires_in_ms,
+                home: Session {
+                    partition,
+                    token: holder.fencing_token,
+                },
+            })
+        }))
+    }
+
+    /// Renews a lease with all its locks, and returns its ttl in milliseconds. `None` if it has ended.
+    pub async fn keep_alive(&self, id: LeaseId) -> Result<Option<u64>, ClientError> {
+        let Some(Lease { ttl_ms, home, .. }) = self.lease(id).await? else {
+            return Ok(None);
+        };
+        if !self.renew(id, home, ttl_ms).await? {
+            return Ok(None);
+        }
+        let Some(others) = self.linked(id, home).await? else {
+            return Ok(None);
+        };
+        let renewed = try_join_all(others.iter().map(|other| self.renew(id, *other, ttl_ms))).await?;
+        if renewed.contains(&false) {
+            self.close_all(id, home, &others).await?;
+            return Ok(None);
+        }
+        Ok(Some(ttl_ms))
+    }
+
+    /// Ends a lease with all its locks. Returns false if it does not exist.
+    pub async fn revoke(&self, id: LeaseId) -> Result<bool, ClientError> {
+        let Some(Lease { home, .. }) = self.lease(id).await? else {
+            return Ok(false);
+        };
+        let others = self.linked(id, home).await?.unwrap_or_default();
+        self.close_all(id, home, &others).await?;
+        Ok(true)
+    }
+
+    /// Waits in line until the lease holds the lock, and returns the token. `None` if the lease has ended. If this
+    /// fails or is dropped, the lease leaves the line, and frees the lock unless another call has returned it.
+    pub async fn lock(&self, id: LeaseId, resource: Resource, info: Info) -> Result<Option<FencingToken>, ClientError> {
+        let partition = resource.partition(self.partitions);
+        if partition != self.home(id) && !self.open(id, partition).await? {
+            return Ok(None);
+        }
+        let (owner, acquisition) = (id.lock_owner(partition), self.client.new_acquisition());
+        // The lease of the session replaces the ttl.
+        let wanted = Acquire::new(resource.clone(), owner.clone(), limits::TTL_MS_MAX, acquisition);
+        let hold = HoldId::Acquisition(acquisition);
+        let place = self.place(Command::Unlock { resource, owner, hold }, Duration::MAX)?;
+        let outcome = self.wait_in_line(Acquire { info, ..wanted }).await?;
+        place.forget();
+        Ok(granted(&outcome)?.map(|(token, _)| token))
+    }
+
+    /// Ends one hold of a lease, if it still exists.
+    pub async fn unlock(&self, id: LeaseId, resource: Resource, token: FencingToken) -> Result<(), ClientError> {
+        let (owner, hold) = (id.lock_owner(resource.partition(self.partitions)), HoldId::Token(token));
+        self.command(Command::Unlock { resource, owner, hold }).await.map(drop)
+    }
+
+    /// Replaces the information of one hold of a lease. Returns false if the hold has ended.
+    pub async fn set_info(
+        &self,
+        id: LeaseId,
+        resource: Resource,
+        fencing_token: FencingToken,
+        info: Info,
+    ) -> Result<bool, ClientError> {
+        let owner = id.lock_owner(resource.partition(self.partitions));
+        let command = Command::SetInfo {
+            resource,
+            owner,
+            fencing_token,
+            info,
+        };
+        Ok(matches!(self.command(command).await?, Outcome::Extended { .. }))
+    }
+
+    /// All leases, but not many more than `count_max`.
+    pub async fn leases(&self, count_max: usize) -> Result<Vec<LeaseId>, ClientError> {
+        let mut leases = Vec::new();
+        for partition in (0..self.partitions).map(PartitionId) {
+            let select =
+                |item: Listed| LeaseId::of_session(item.resource.as_str()).filter(|id| self.home(*id) == partition);
+            self.scan(partition, sessions_prefix(partition), select, (&mut leases, count_max))
+                .await?;
+        }
+        Ok(leases)
+    }
+
+    /// The holds of a lease, but not many more than `count_max`. This reads all locks of its partitions.
+    pub async fn holds(
+        &self,
+        id: LeaseId,
+        lease: &Lease,
+        count_max: usize,
+    ) -> Result<Vec<(Resource, FencingToken)>, ClientError> {
+        let (mut holds, mut sessions) = (Vec::new(), self.linked(id, lease.home).await?.unwrap_or_default());
+        sessions.push(lease.home);
+        for Session { partition, .. } in sessions {
+            let owner = id.lock_owner(partition);
+            let select = |item: Listed| {
+                let is_own = item.holder.owner == owner && !item.resource.as_str().starts_with(SESSION_PREFIX);
+                is_own.then_some((item.resource, item.holder.fencing_token))
+            };
+            self.scan(partition, String::new(), select, (&mut holds, count_max))
+                .await?;
+        }
+        Ok(holds)
+    }
+
+    /// Makes sure that the lease has a session with a ready link in `partition`. Returns false if the lease has ended.
+    /// Concurrent calls send the same requests, so each of them can complete the work of another one.
+    async fn open(&self, id: LeaseId, partition: PartitionId) -> Result<bool, ClientError> {
+        let link = Resource::new(&format!("{}/{partition}", id.session(self.home(id))))?;
+        let known = self.client.holder(link.as_str()).await?;
+        if known.is_some_and(|link| link.info.as_str().ends_with(READY)) {
+            return Ok(true);
+        }
+        let Some(lease) = self.lease(id).await? else {
+            return Ok(false);
+        };
+        let session = self.create(id, &lease, partition).await?;
+        let wanted = Acquire {
+            info: Info::new(&session.token.to_string())?,
+            ..Acquire::new(
+                link.clone(),
+                id.lock_owner(lease.home.partition),
+                lease.ttl_ms,
+                AcquisitionId::default(),
+            )
+        };
+        let Some((link_token, left_ms)) = granted(&self.command(Command::Lock(wanted)).await?)? else {
+            return Ok(false);
+        };
+        // If the link names an earlier session, that one has ended, and the lease with it.
+        let known = self.client.holder(link.as_str()).await?;
+        let is_linked = known.and_then(|link| linked_token(&link.info)) == Some(session.token);
+        if !is_linked || !self.renew(id, session, left_ms).await? {
+            return Ok(false);
+        }
+        self.set_info(id, link, link_token, Info::new(&format!("{}{READY}", session.token))?)
+            .await
+    }
+
+    /// Creates the session of a lease in another partition than its home, or returns the one that exists.
+    async fn create(&self, id: LeaseId, lease: &Lease, partition: PartitionId) -> Result<Session, ClientError> {
+        let (ttl_ms, acquisition) = (valid_ttl(lease.expires_in_ms), AcquisitionId(lease.home.token.0));
+        let wanted = Acquire::new(id.session(partition), id.session_owner(), ttl_ms, acquisition);
+        match granted(&self.command(Command::Lock(wanted)).await?)? {
+            Some((token, _)) => Ok(Session { partition, token }),
+            None => Err(not_now(format!(
+                "an earlier lease with the id {id} has not ended in all partitions yet"
+            ))),
+        }
+    }
+
+    /// The sessions that `home` has links to. `None` if it has ended, because its links have ended with it.
+    async fn linked(&self, id: LeaseId, home: Session) -> Result<Option<Vec<Session>>, ClientError> {
+        let mut sessions = Vec::new();
+        if self.partitions == 1 {
+            return Ok(Some(sessions));
+        }
+        let select = |link: Listed| {
+            let partition = PartitionId(link.resource.as_str().rsplit_once('/')?.1.parse().ok()?);
+            linked_token(&link.holder.info).map(|token| Session { partition, token })
+        };
+        let prefix = format!("{}/", id.session(home.partition));
+        self.scan(
+            home.partition,
+            prefix,
+            select,
+            (&mut sessions, self.partitions as usize),
+        )
+        .await?;
+        let is_complete = self
+            .lease(id)
+            .await?
+            .is_some_and(|lease| lease.home.token == home.token);
+        Ok(is_complete.then_some(sessions))
+    }
+
+    /// Returns false if the session has ended.
+    async fn renew(&self, id: LeaseId, session: Session, ttl_ms: u64) -> Result<bool, ClientError> {
+        let extend = Command::Extend {
+            resource: id.session(session.partition),
+            owner: id.session_owner(),
+            ttl_ms: valid_ttl(ttl_ms),
+            hold: HoldId::Token(session.token),
+            is_final: false,
+        };
+        Ok(matches!(self.command(extend).await?, Outcome::Extended { .. }))
+    }
+
+    /// Closes the home session last, so that a retry still finds the others.
+    async fn close_all(&self, id: LeaseId, home: Session, others: &[Session]) -> Result<(), ClientError> {
+        try_join_all(others.iter().map(|other| self.close(id, *other))).await?;
+        self.close(id, home).await
+    }
+
+    async fn close(&self, id: LeaseId, session: Session) -> Result<(), ClientError> {
+        let (resource, owner, hold) = (
+            id.session(session.partition),
+            id.session_owner(),
+            HoldId::Token(session.token),
+        );
+        self.command(Command::Unlock { resource, owner, hold }).await.map(drop)
+    }
+
+    /// Adds the selected holds of one partition to `found`, until that has more than `count_max` items.
+    async fn scan<T>(
+        &self,
+        partition: PartitionId,
+        prefix: String,
+        select: impl Fn(Listed) -> Option<T>,
+        (found, count_max): (&mut Vec<T>, usize),
+    ) -> Result<(), ClientError> {
+        let range = ListRange {
+            prefix,
+            ..ListRange::default()
+        };
+        let mut list = self.client.list_partitions(&range, [partition].into_iter());
+        while found.len() <= count_max
+            && let Some(item) = list.next().await?
+        {
+            found.extend(select(item));
+        }
+        Ok(())
+    }
+
+    async fn command(&self, command: Command) -> Result<Outcome, ClientError> {
+        self.client.request(Request::Command(command)).await
+    }
+
+    fn home(&self, id: LeaseId) -> PartitionId {
+        PartitionId(u32::try_from(id.0 % u64::from(self.partitions)).expect("below a u32"))
+    }
+}
+
+fn valid_ttl(ms: u64) -> u64 {
+    ms.clamp(limits::TTL_MS_MIN, limits::TTL_MS_MAX)
+}
+
+fn linked_token(info: &Info) -> Option<FencingToken> {
+    info.as_str().trim_end_matches(READY).parse().ok().map(FencingToken)
+}
+
+/// The token and the lease of a grant. `None` if the lock is busy, or if the session that wants it has ended.
+fn granted(outcome: &Outcome) -> Result<Option<(FencingToken, u64)>, ClientError> {
+    match outcome {
+        Outcome::Locked {
+            fencing_token,
+            expires_in_ms,
+            ..
+        } => Ok(Some((*fencing_token, *expires_in_ms))),
+        Outcome::Busy(_) | Outcome::LockDoesNotExist => Ok(None),
+        Outcome::Paused { ends_in_ms } => Err(not_now(format!(
+            "the cluster was recovered, and grants nothing for {ends_in_ms} ms"
+        ))),
+        outcome => Err(ClientError::unexpected(outcome)),
+    }
+}
+
+/// A definite error after which a later call may succeed.
+fn not_now(reason: String) -> ClientError {
+    let timeout = Duration::ZERO;
+    ClientError::NoLeader { timeout, reason }
+}

@@ -1,0 +1,112 @@
+//! Keeps the place of another client in a line, and gives it up when that client has gone.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::Proxy;
+use crate::client::{Client, ClientError};
+use crate::error::Overloaded;
+use crate::limits;
+use crate::lock::{Acquire, Command, Outcome, Request};
+
+/// The time after which a request is repeated: a third of its lease, within these bounds.
+const ATTEMPT_MIN: Duration = Duration::from_millis(300);
+const ATTEMPT_MAX: Duration = Duration::from_secs(5);
+/// The pause after a request that got no place.
+const PAUSE: Duration = Duration::from_millis(100);
+/// The maximum lease of a place without a session. If this node fails, the place blocks others for at most this time.
+const PLACE_MS_MAX: u64 = 15_000;
+/// The maximum time for which the command that gives up a place is repeated.
+const GIVE_UP_MAX: Duration = Duration::from_mins(10);
+
+/// A place in a line. Dropping it sends the command that gives it up.
+pub(super) struct Place {
+    client: Client,
+    give_up: Option<(Command, OwnedSemaphorePermit)>,
+    lease: Duration,
+}
+
+impl Place {
+    /// The waiting has ended, and there is nothing to give up.
+    pub fn forget(mut self) {
+        self.give_up = None;
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        if let Some(give_up) = self.give_up.take() {
+            let command = move || {
+                // The place counts towards the limit until this closure is dropped.
+                let (command, _permit) = &give_up;
+                command.clone()
+            };
+            self.client.finish_in_background(command, self.lease.min(GIVE_UP_MAX));
+        }
+    }
+}
+
+impl Proxy {
+    /// Waits in the line until `wanted` has the lock, or until `time` is over. After that it does not wait any more. It
+    /// may hold the lock with a part of its lease: the caller finds that out by sending `wanted`, which also sets the
+    /// whole lease.
+    ///
+    /// # Errors
+    /// [`ClientError`] if a limit is reached, or if the cluster does not reply. `wanted` may hold the lock all the
+    /// same.
+    pub async fn wait_for_turn(&self, wanted: &Acquire, time: Duration) -> Result<(), ClientError> {
+        let ttl_ms = wanted.ttl_ms.min(PLACE_MS_MAX);
+        let place = self.place(wanted.leave(), Duration::from_millis(ttl_ms))?;
+        let waiting = self.wait_in_line(Acquire {
+            ttl_ms,
+            ..wanted.clone()
+        });
+        tokio::select! {
+            biased;
+            outcome = waiting => outcome?,
+            () = self.client.env().clock.sleep(time) => self.client.request(Request::Command(wanted.leave())).await?,
+        };
+        place.forget();
+        Ok(())
+    }
+
+    /// Counts a place that ends by itself after `lease`.
+    pub(super) fn place(&self, give_up: Command, lease: Duration) -> Result<Place, ClientError> {
+        let full = |_| {
+            let (what, limit) = ("the number of clients that wait at this node", limits::PLACES_KEPT_MAX);
+            ClientError::Overloaded {
+                timeout: Duration::ZERO,
+                last: Overloaded { what, limit }.to_string(),
+            }
+        };
+        let permit = Arc::clone(&self.places).try_acquire_owned().map_err(full)?;
+        Ok(Place {
+            client: self.client.clone(),
+            give_up: Some((give_up, permit)),
+            lease,
+        })
+    }
+
+    /// Repeats the request until it has the lock, or its session has ended. Fails if there is no leader for the timeout
+    /// of the client, so that the other client can try another node.
+    pub(super) async fn wait_in_line(&self, wanted: Acquire) -> Result<Outcome, ClientError> {
+        let client = &self.client;
+        let attempt = Duration::from_millis(wanted.ttl_ms / 3).clamp(ATTEMPT_MIN, ATTEMPT_MAX);
+        let (request, mut replied) = (wanted.waiting().into(), client.now());
+        loop {
+            let answer = client.perform_waiting(&request, attempt, Duration::MAX).await;
+            if answer.is_ok() {
+                replied = client.now();
+            }
+            match answer.map(|answer| answer.outcome) {
+                Ok(Outcome::Waiting { .. }) => continue,
+                Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => {}
+                Err(error) if error.is_retryable() && client.now() - replied < client.timeout() => {}
+                result => return result,
+            }
+            client.env().clock.sleep(PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! Forwards requests to the leaders of their partitions, so that any node can answer any request.
+//!
+//! ```text
+//!  client ─▶ api ─▶ Forwarder ─┬─▶ LockHandle             this node leads
+//!                              └─▶ Caller ····▶ the peer port of the leader ─▶ LockHandle
+//! ```
+//!
+//! - The peer port executes or refuses a request, and never forwards it again. So there are no loops.
+//! - A command is sent again only after a definite refusal, so it takes effect at most once. After a lost attempt, the
+//!   result is `Unknown`. Only the client knows whether it may repeat the command.
+
+mod claims;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::{Semaphore, oneshot};
+
+use super::{LockHandle, keep_alive};
+use crate::admin::{AdminReply, AdminRequest};
+use crate::client::Caller;
+use crate::clock::Clock;
+use crate::env::Spawn;
+use crate::error::{AdminError, CallError, NotLeader, Overloaded, RequestError};
+use crate::limits;
+use crate::lock::{Command, Outcome, Request};
+use crate::node::NodeHandle;
+use crate::types::{ClusterId, NodeId, PartitionId};
+use crate::wire::timeout_for_wait;
+use claims::Claims;
+
+/// The timeout of a request whose client has none, and the longest time for which a watch waits. So the leader soon
+/// frees the place of a watcher that has disconnected.
+pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
+/// The pauses between attempts. They double.
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(80);
+/// How long an attempt still waits for the old leader after the election of a new one.
+const OLD_LEADER_GRACE: Duration = Duration::from_millis(200);
+/// The timeout of a forwarded administration or status request. Clients wait a little longer.
+const ADMIN_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+const LOST: RequestError = RequestError::Unknown("the leader has not replied to this node");
+
+/// Executes requests at their leaders. Cheap to clone.
+#[derive(Clone)]
+pub struct Forwarder(Arc<Inner>);
+
+struct Inner {
+    own: LockHandle,
+    peers: Arc<dyn Caller>,
+    clock: Arc<dyn Clock>,
+    spawn: Arc<dyn Spawn>,
+    claims: Mutex<Claims>,
+    slots: Semaphore,
+}
+
+impl Forwarder {
+    /// A forwarder for the clients of the node `own`. `peers` sends requests to the peer addresses of other nodes.
+    #[must_use]
+    pub fn new(own: LockHandle, peers: Arc<dyn Caller>, clock: Arc<dyn Clock>, spawn: Arc<dyn Spawn>) -> Self {
+        Self(Arc::new(Inner {
+            own,
+            peers,
+            clock,
+            spawn,
+            claims: Mutex::default(),
+            slots: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
+        }))
+    }
+
+    /// The node itself.
+    #[must_use]
+    pub fn own(&self) -> &LockHandle {
+        &self.0.own
+    }
+
+    /// Executes a request at the leader of its partition, which may be this node. `timeout` is as for
+    /// [`LockHandle::submit`]; the result comes at most a third later.
+    ///
+    /// If the future of a request that waits for a lock is dropped before the timeout, the request leaves the line.
+    ///
+    /// # Errors
+    /// [`RequestError::NotLeader`] if no leader was reached in time, or the error of the leader.
+    pub async fn request(&self, request: Request, timeout: Duration) -> Result<Outcome, RequestError> {
+        let _slot = self.0.slots.try_acquire().map_err(|_| Overloaded {
+            what: "the number of requests that this node may forward",
+            limit: limits::FORWARDED_REQUESTS_MAX,
+        })?;
+        let is_capped = timeout == Duration::MAX || matches!(request, Request::Watch(_));
+        let timeout = if is_capped {
+            timeout.min(TIMEOUT_DEFAULT)
+        } else {
+            timeout
+        };
+        let deadline = self.now().saturating_add(timeout);
+        match request {
+            Request::Command(Command::KeepAlive { holds, ttl_ms }) => {
+                let (sender, result) = oneshot::channel();
+                let reply = Box::new(move |result| drop(sender.send(result)));
+                let parts = keep_alive::split(holds, ttl_ms, self.node().partitions(), reply);
+                let parts: Vec<_> = parts.map(|part| self.renew(part, deadline)).collect();
+                join_all(parts).await;
+                result.await.unwrap_or(Err(LOST))
+            }
+            Request::Command(Command::Lock(ref wanted)) if wanted.waits => {
+                let mut place = LeaveOnDrop {
+                    forwarder: self,
+                    leave: Some(wanted.leave()),
+                    deadline,
+                };
+                let result = self.at_leader(&request, deadline).await;
+                place.leave = None;
+                result
+            }
+            request => self.at_leader(&request, deadline).await,
+        }
+    }
+
+    /// Renews the holds of one partition. It has half of the time, so that a partition without a leader does not delay
+    /// the reply for the others until the client has given up.
+    async fn renew(&self, (_, command, reply): keep_alive::Part, deadline: Duration) {
+        let deadline = deadline - self.left(deadline) / 2;
+        reply(self.at_leader(&Request::Command(command), deadline).await);
+    }
+
+    /// Makes attempts until one may have taken effect, or until `deadline`.
+    async fn at_leader(&self, request: &Request, deadline: Duration) -> Result<Outcome, RequestError> {
+        let partitions = self.node().partitions();
+        let partition = request.partition(partitions);
+        // A node without a cluster could not check the cluster of the request.
+        let cluster = self.node().cluster().filter(|_| partition.0 < partitions);
+        let cluster = cluster.ok_or_else(|| self.no_leader(partition))?;
+        let (mut hint, mut pause) = (None, PAUSE_MIN);
+        loop {
+            if let Some(leader) = hint.take().or_else(|| self.find_leader(partition)) {
+                match self.attempt(leader, cluster, request, self.left(deadline)).await {
+                    Err(RequestError::NotLeader(refusal)) => hint = refusal.leader.map(|leader| leader.node),
+                    Err(RequestError::Unknown(_)) if !matches!(request, Request::Command(_)) => {}
+                    result => return result,
+                }
+            }
+            if self.left(deadline) <= 2 * pause {
+                return Err(self.no_leader(partition));
+            }
+            self.0.clock.sleep(pause).await;
+            pause = (2 * pause).min(PAUSE_MAX);
+        }
+    }
+
+    /// Sends a request to one node. The error is `NotLeader` if it had no effect, and another node may execute it.
+    async fn attempt(
+        &self,
+        leader: NodeId,
+        cluster: ClusterId,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<Outcome, RequestError> {
+        let (partition, patience) = (request.partition(self.node().partitions()), timeout_for_wait(timeout));
+        if leader == self.node().id() {
+            return tokio::select! {
+                biased;
+                result = self.0.own.request_within(request.clone(), timeout) => result,
+                () = self.0.clock.sleep(patience) => Err(RequestError::Unknown("the request was not executed in time")),
+            };
+        }
+        let address = self.node().peer_address(leader);
+        let address = address.ok_or_else(|| self.no_leader(partition))?;
+        let call = self.0.peers.call(&address, cluster.into(), request.clone(), patience);
+        let replaced = async {
+            self.node().wait_for_other_leader(partition, leader).await;
+            self.0.clock.sleep(OLD_LEADER_GRACE).await;
+        };
+        let result = tokio::select! {
+            biased;
+            result = call => result,
+            () = replaced => return Err(LOST),
+        };
+        result.map_err(|error| match error {
+            CallError::Lost { .. } => LOST,
+            CallError::QueueFull { .. } => RequestError::Expired,
+            CallError::Unreachable { .. }
+            | CallError::Request(RequestError::Stopping | RequestError::OtherCluster(_)) => self.no_leader(partition),
+            CallError::Request(error) => error,
+        })
+    }
+
+    /// The leader that the replica of this node follows. If there is no replica, or it knows no leader: the node that
+    /// says that it leads.
+    fn find_leader(&self, partition: PartitionId) -> Option<NodeId> {
+        self.node().leader(partition).or_else(|| {
+            if self.claims().is_refresh_due(self.now()) {
+                self.request_claims();
+            }
+            self.claims().leader(partition, self.now())
+        })
+    }
+
+    /// Asks all other nodes in the background which partitions they lead.
+    fn request_claims(&self) {
+        let map = self.node().map();
+        let others = map.nodes.keys().filter(|node| **node != self.node().id());
+        for address in others.filter_map(|node| self.node().peer_address(*node)) {
+            let (forwarder, status) = (self.clone(), self.0.peers.status(&address, ADMIN_TIMEOUT));
+            let learn = async move {
+                if let Ok(status) = status.await
+                    && Some(status.cluster_id) == forwarder.node().cluster()
+                {
+                    forwarder.claims().add(&status, forwarder.now());
+                }
+            };
+            self.0.spawn.spawn("find leaders", Box::pin(learn));
+        }
+    }
+
+    /// The client address of the leader of a partition, if that is known and another node.
+    #[must_use]
+    pub fn leader_address(&self, partition: PartitionId) -> Option<String> {
+        let leader = self
+            .find_leader(partition)
+            .filter(|leader| *leader != self.node().id())?;
+        self.node().client_address(leader)
+    }
+
+    /// Executes an administration request at this node, or makes one attempt at the node that can execute it.
+    ///
+    /// # Errors
+    /// As [`NodeHandle::administer`].
+    pub async fn administer(&self, request: AdminRequest) -> Result<AdminReply, AdminError> {
+        let own = self.node().administer(request.clone()).await;
+        let other = match (&own, &request) {
+            (Err(_), AdminRequest::Status(node)) => Some(*node),
+            (Err(AdminError::NotLeader(refusal)), _) => refusal.leader.as_ref().map(|leader| leader.node),
+            _ => None,
+        };
+        let address = other.and_then(|node| self.node().peer_address(node));
+        let Some((address, cluster)) = address.zip(self.node().cluster()) else {
+            return own;
+        };
+        match self.0.peers.administer(&address, cluster, request, ADMIN_TIMEOUT).await {
+            // The client may reach that node itself.
+            Err(AdminError::Unreachable(_)) => own,
+            result => result,
+        }
+    }
+
+    fn no_leader(&self, partition: PartitionId) -> RequestError {
+        RequestError::NotLeader(NotLeader {
+            partition,
+            partitions: self.node().partitions(),
+            leader: None,
+        })
+    }
+
+    fn node(&self) -> &NodeHandle {
+        self.0.own.node()
+    }
+
+    fn claims(&self) -> MutexGuard<'_, Claims> {
+        self.0.claims.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn now(&self) -> Duration {
+        self.0.clock.now_with_suspend()
+    }
+
+    fn left(&self, deadline: Duration) -> Duration {
+        deadline.saturating_sub(self.now())
+    }
+}
+
+/// Takes a request out of its line if the client has cancelled it, or has disconnected.
+struct LeaveOnDrop<'a> {
+    forwarder: &'a Forwarder,
+    /// `None` after the request has a result.
+    leave: Option<Command>,
+    deadline: Duration,
+}
+
+impl Drop for LeaveOnDrop<'_> {
+    fn drop(&mut self) {
+        // If this node is late or stops, the client probably continues to wait at another node.
+        let left = self.forwarder.left(self.deadline).min(TIMEOUT_DEFAULT);
+        let is_cancelled = !left.is_zero() && !self.forwarder.node().is_stopping();
+        if let Some(leave) = self.leave.take().filter(|_| is_cancelled) {
+            let forwarder = self.forwarder.clone();
+            // If this fails, the place ends with its lease.
+            let leave = async move { drop(forwarder.request(Request::Command(leave), left).await) };
+            self.forwarder.0.spawn.spawn("leave a line", Box::pin(leave));
+        }
+    }
+}

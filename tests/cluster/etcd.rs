@@ -1,0 +1,236 @@
+//! The crate `etcd-client` against real nodes.
+
+#![expect(clippy::unwrap_used, reason = "the helpers are part of the tests")]
+
+use etcd_client::{
+    Client, Error, LeaseGrantOptions, LeaseTimeToLiveOptions, LockOptions, LockResponse, ProclaimOptions, ResignOptions,
+};
+use kapu::lock::Outcome;
+use kapu::types::NodeId;
+use tokio::task::JoinSet;
+use tonic::Code;
+
+use crate::harness::Cluster;
+use crate::process::until;
+use crate::requests::{get, holder, name};
+
+/// Names in all partitions.
+const NAMES: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
+
+async fn connect(cluster: &Cluster, node: NodeId) -> Client {
+    Client::connect([cluster.endpoint(node)], None).await.unwrap()
+}
+
+/// The leader of a lock, and a client of another node.
+async fn at_follower(cluster: &Cluster, lock: &str) -> (NodeId, Client) {
+    let leader = cluster.leader_of(&name(lock)).await;
+    (leader, connect(cluster, NodeId(leader.0 % 3 + 1)).await)
+}
+
+async fn grant(client: &Client, ttl: i64) -> i64 {
+    client.clone().lease_grant(ttl, None).await.unwrap().id()
+}
+
+async fn lock(mut client: Client, name: &str, lease: i64) -> Result<LockResponse, Error> {
+    client.lock(name, Some(LockOptions::new().with_lease(lease))).await
+}
+
+fn code<T>(result: Result<T, Error>) -> Code {
+    match result {
+        Ok(_) => Code::Ok,
+        Err(Error::GRpcStatus(status)) => status.code(),
+        Err(error) => panic!("{error}"),
+    }
+}
+
+async fn wait_for_waiters(cluster: &Cluster, lock: &str, count: u64) {
+    let own = cluster.client().await;
+    until(&format!("{count} clients wait"), async || {
+        let outcome = own.request(get(&name(lock))).await;
+        matches!(outcome, Ok(Outcome::Got { waiters, .. }) if waiters == count).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_lease_keeps_its_locks_in_all_partitions_while_a_leader_fails() {
+    let mut cluster = Cluster::start(3).await;
+    let (own, mut client) = (cluster.client().await, connect(&cluster, NodeId(1)).await);
+    let (lease, mut tokens) = (grant(&client, 8).await, Vec::new());
+    for name in NAMES {
+        let locked = lock(client.clone(), name, lease).await.unwrap();
+        tokens.push(locked.header().unwrap().revision().cast_unsigned());
+    }
+    lock(client.clone(), "not renewed", grant(&client, 8).await)
+        .await
+        .unwrap();
+    cluster.kill(NodeId(1));
+    client = connect(&cluster, NodeId(2)).await;
+    let (mut keeper, mut replies) = client.lease_keep_alive(lease).await.unwrap();
+    until("a later lease has ended", async || {
+        keeper.keep_alive().await.unwrap();
+        assert_eq!(replies.message().await.unwrap().unwrap().ttl(), 8);
+        holder(&own, &name("not renewed")).await.is_none().then_some(())
+    })
+    .await;
+    for (lock, token) in NAMES.into_iter().zip(tokens) {
+        assert_eq!(holder(&own, &name(lock)).await.unwrap().1.0, token);
+    }
+    let with_keys = Some(LeaseTimeToLiveOptions::new().with_keys());
+    let found = client.lease_time_to_live(lease, with_keys).await.unwrap();
+    assert_eq!((found.granted_ttl(), found.keys().len()), (8, NAMES.len()));
+    assert!(
+        client
+            .leases()
+            .await
+            .unwrap()
+            .leases()
+            .iter()
+            .any(|listed| listed.id() == lease)
+    );
+
+    client.lease_revoke(lease).await.unwrap();
+    for lock in NAMES {
+        assert_eq!(holder(&own, &name(lock)).await, None);
+    }
+    keeper.keep_alive().await.unwrap();
+    assert_eq!(replies.message().await.unwrap().unwrap().ttl(), 0);
+}
+
+#[tokio::test]
+async fn waiters_keep_their_order_while_the_leader_fails() {
+    let mut cluster = Cluster::start(3).await;
+    let (leader, mut client) = at_follower(&cluster, "a").await;
+    let mut held = lock(client.clone(), "a", grant(&client, 600).await).await.unwrap();
+    let (mut waiters, mut handles) = (JoinSet::new(), Vec::new());
+    for count in 1..=4 {
+        handles.push(waiters.spawn(lock(client.clone(), "a", grant(&client, 600).await)));
+        wait_for_waiters(&cluster, "a", count).await;
+    }
+    handles.remove(1).abort();
+    assert!(waiters.join_next().await.unwrap().is_err());
+    wait_for_waiters(&cluster, "a", 3).await;
+    cluster.kill(leader);
+    for handle in handles {
+        client.unlock(held.key()).await.unwrap();
+        let (id, next) = waiters.join_next_with_id().await.unwrap().unwrap();
+        let before = std::mem::replace(&mut held, next.unwrap());
+        assert_eq!(id, handle.id());
+        assert!(held.header().unwrap().revision() > before.header().unwrap().revision());
+    }
+}
+
+#[tokio::test]
+async fn an_election_continues_while_the_leader_of_its_partition_fails() {
+    let mut cluster = Cluster::start(3).await;
+    let (node, mut client) = at_follower(&cluster, "e").await;
+    assert!(
+        client
+            .leader("e")
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("election: no leader")
+    );
+    let mut observed = client.observe("e").await.unwrap();
+    let mut next = async || {
+        observed
+            .message()
+            .await
+            .unwrap()
+            .unwrap()
+            .kv()
+            .unwrap()
+            .value()
+            .to_vec()
+    };
+    let (first, second) = (grant(&client, 600).await, grant(&client, 600).await);
+    let leader = client.campaign("e", "one", first).await.unwrap().take_leader().unwrap();
+    assert_eq!(next().await, b"one");
+    let as_leader = || Some(ProclaimOptions::new().with_leader(leader.clone()));
+    client.proclaim([0xff, 0], as_leader()).await.unwrap();
+    client.campaign("e", "again", first).await.unwrap();
+    assert_eq!([next().await, next().await], [&[0xff, 0][..], b"again"]);
+    let found = client.leader("e").await.unwrap().take_kv().unwrap();
+    assert_eq!(
+        (found.key(), found.lease(), found.create_revision()),
+        (leader.key(), first, leader.rev())
+    );
+
+    let mut other = client.clone();
+    let resign = async {
+        wait_for_waiters(&cluster, "e", 1).await;
+        cluster.kill(node);
+        client
+            .resign(Some(ResignOptions::new().with_leader(leader.clone())))
+            .await
+    };
+    tokio::try_join!(other.campaign("e", "two", second), resign).unwrap();
+    assert_eq!(next().await, b"two");
+    let late = client.proclaim("late", as_leader()).await.unwrap_err();
+    assert!(late.to_string().contains("election: not leader"), "{late}");
+}
+
+#[tokio::test]
+async fn a_keep_alive_fails_if_one_session_has_ended() {
+    let cluster = Cluster::start(1).await;
+    let (own, mut client) = (cluster.client().await, connect(&cluster, NodeId(1)).await);
+    client
+        .lease_grant(600, Some(LeaseGrantOptions::new().with_id(4)))
+        .await
+        .unwrap();
+    for name in NAMES {
+        lock(client.clone(), name, 4).await.unwrap();
+    }
+    let session = ".session/1/lease/0000000000000004";
+    let (_, token, _) = holder(&own, &name(session)).await.unwrap();
+    own.force_release(session, token).await.unwrap();
+    assert!(matches!(
+        client.lease_keep_alive(4).await,
+        Err(Error::LeaseKeepAliveError(_))
+    ));
+    assert_eq!(own.list("").await.unwrap().next().await, Ok(None));
+}
+
+#[tokio::test]
+async fn mistakes_get_clear_errors_and_free_no_lock() {
+    let cluster = Cluster::start(1).await;
+    let (own, mut client) = (cluster.client().await, connect(&cluster, NodeId(1)).await);
+    let error = client.get("key", None).await.unwrap_err();
+    assert!(error.to_string().contains("no key-value store"), "{error}");
+    for name in NAMES {
+        assert_eq!(code(lock(client.clone(), name, -7).await), Code::NotFound);
+    }
+    assert_eq!(code(client.lease_revoke(-7).await), Code::NotFound);
+    assert_eq!(client.lease_time_to_live(-7, None).await.unwrap().ttl(), -1);
+    for (ttl, expected) in [
+        (i64::MAX, Code::OutOfRange),
+        (600, Code::Ok),
+        (600, Code::FailedPrecondition),
+    ] {
+        assert_eq!(
+            code(
+                client
+                    .lease_grant(ttl, Some(LeaseGrantOptions::new().with_id(-7)))
+                    .await
+            ),
+            expected
+        );
+    }
+    assert_eq!(code(lock(client.clone(), "", -7).await), Code::InvalidArgument);
+    let earlier = lock(client.clone(), "a", -7).await.unwrap();
+    client.unlock(earlier.key()).await.unwrap();
+    lock(client.clone(), "a", -7).await.unwrap();
+    client.unlock(earlier.key()).await.unwrap();
+    assert!(holder(&own, &name("a")).await.is_some());
+    let short = grant(&client, 2).await;
+    assert_eq!(
+        code(lock(client.clone(), "a", short).await),
+        Code::NotFound,
+        "its lease ends in the line"
+    );
+
+    client.lock("b", None).await.unwrap();
+    let lease = client.leader("b").await.unwrap().kv().unwrap().lease();
+    assert_eq!(client.lease_time_to_live(lease, None).await.unwrap().granted_ttl(), 60);
+}

@@ -1,0 +1,80 @@
+//! Clients that can connect to only one node: it forwards their requests to the leaders.
+
+use futures_util::FutureExt;
+use kapu::client::Client;
+use kapu::lock::Outcome;
+
+use crate::harness::Cluster;
+use crate::ledger::HELD;
+use crate::process::{run, stderr, until};
+use crate::requests::{lock_when_free, name, owner, unlock};
+
+/// Locks and unlocks one name of each partition, and more.
+async fn use_all_partitions(cluster: &Cluster, client: &Client) {
+    let names: Vec<_> = (0..16).map(|number| name(&format!("name-{number}"))).collect();
+    for resource in &names {
+        lock_when_free(client, resource, &owner("holder"), HELD).await;
+        let freed = client.request(unlock(resource, &owner("holder"))).await;
+        assert_eq!(freed, Ok(Outcome::Unlocked));
+    }
+    let partitions: std::collections::BTreeSet<_> =
+        names.iter().map(|name| name.partition(cluster.partitions())).collect();
+    assert_eq!(partitions.len(), cluster.partitions() as usize);
+}
+
+/// Symptom: a partition was not usable as long as clients were cut off from its leader, although its peers were not.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_of_one_node_use_all_partitions_while_others_fail() {
+    let mut cluster = Cluster::planned(3, 4);
+    let nodes = cluster.ids();
+    for node in &nodes {
+        // Nobody listens at these ports.
+        cluster.start_node_with(*node, &["--advertise", &format!("127.0.0.1:{node}")]);
+    }
+    cluster.ready().await;
+    let [first, second, third] = nodes[..] else {
+        panic!("three nodes")
+    };
+    let client = Client::connect([cluster.endpoint(first)]).await.unwrap();
+    use_all_partitions(&cluster, &client).await;
+
+    let at_first = async |cluster: &Cluster, line: &[&str]| {
+        let output = run(cluster.at(line).env("KAPU_ENDPOINTS", cluster.endpoint(first))).await;
+        assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+        output
+    };
+    for leader in [second, first] {
+        at_first(&cluster, &["partition", "transfer", "0", "--to", &leader.to_string()]).await;
+    }
+    until("the list has the partitions of all leaders", async || {
+        stderr(&at_first(&cluster, &["node", "list"]).await)
+            .is_empty()
+            .then_some(())
+    })
+    .await;
+    for name in ["a", "b", "c", "d"] {
+        let guard = client
+            .lock(name)
+            .ttl(HELD)
+            .without_renewal()
+            .acquire()
+            .await
+            .unwrap()
+            .unwrap();
+        cluster
+            .client()
+            .await
+            .force_release(name, guard.fencing_token())
+            .await
+            .unwrap();
+        until("the holder is notified", async || guard.lost().now_or_never()).await;
+    }
+    for other in [second, third] {
+        cluster.kill(other);
+        use_all_partitions(&cluster, &client).await;
+        cluster.start_node_with(other, &["--advertise", &format!("127.0.0.1:{other}")]);
+        cluster.ready().await;
+    }
+    cluster.settled(third).await;
+    at_first(&cluster, &["node", "remove", &second.to_string(), "--timeout", "60s"]).await;
+}
