@@ -1,0 +1,211 @@
+"""A small client for kapu, written from PROTOCOL.md alone.
+
+    with Client(["10.0.0.1:2070", "10.0.0.2:2070", "10.0.0.3:2070"]) as client:
+        with client.lock("orders/42", ttl=30, timeout=60) as hold:
+            while hold.is_held():
+                storage.write(data, fencing_token=hold.token)
+
+All times are in seconds. Threads may share a client. It needs grpcio, xxhash, and the code that grpcio-tools generates
+from lock.proto, cluster.proto and map.proto.
+
+Left out: pipelines, watches, sessions and shared locks. Each hold has a thread that sends `Extend`; a program with
+thousands of holds needs `KeepAlive` instead.
+"""
+
+import contextlib
+import itertools
+import random
+import secrets
+import threading
+import time
+
+import grpc
+import xxhash
+from kapu.v1 import cluster_pb2, cluster_pb2_grpc, lock_pb2, lock_pb2_grpc
+
+ATTEMPT_MIN, ATTEMPT_MAX = 0.25, 2
+PAUSE_MIN, PAUSE_MAX = 0.005, 0.25
+IGNORE_TIME = 3
+# By default, gRPC waits up to two minutes before it connects to a restarted node.
+CHANNEL_OPTIONS = [("grpc.initial_reconnect_backoff_ms", 100), ("grpc.max_reconnect_backoff_ms", 500)]
+
+
+class Refused(Exception):
+    """The request is invalid, or a limit is reached."""
+
+
+def now():
+    """Reads a clock that goes on while the machine sleeps. On macOS, CLOCK_MONOTONIC does that."""
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+
+
+def partition_of(name, partitions):
+    return xxhash.xxh3_64_intdigest(name.encode()) % partitions
+
+
+def certain_until(sent, reply):
+    return sent + 0.99 * reply.expires_in_ms / 1000 - 0.001
+
+
+class Client:
+    """The connections to the cluster that more than half of `addresses` belong to."""
+
+    def __init__(self, addresses, timeout=10, status_interval=10):
+        self.owner = secrets.token_hex(16).encode()
+        self.leaders = {}
+        self._configured = list(dict.fromkeys(addresses))
+        self._timeout = timeout
+        self._channels = {}
+        self._ignored_until = {}
+        self._turn = itertools.count()
+        self._closed = threading.Event()
+        self.status = self._find_cluster()
+        threading.Thread(target=self._learn_members, args=[status_interval], daemon=True).start()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.close()
+
+    def close(self):
+        """Stops all retries and renewals. Locks that are still held end with their leases."""
+        self._closed.set()
+
+    def lock(self, name, ttl, timeout):
+        """Waits in line, and returns the hold. Raises TimeoutError or Refused."""
+        deadline = now() + timeout
+        acquisition = {"resource": name, "owner": self.owner, "acquisition": 1 + secrets.randbits(63)}
+        request = lock_pb2.LockRequest(**acquisition, ttl_ms=round(ttl * 1000))
+        try:
+            while True:
+                sent, reply = self.call("Lock", request, deadline, attempt_max=min(ATTEMPT_MAX, ttl / 3))
+                if reply.outcome == lock_pb2.OUTCOME_LOCKED and now() < certain_until(sent, reply):
+                    return Hold(self, request, sent, reply)
+                if reply.outcome != lock_pb2.OUTCOME_WAITING:
+                    self._closed.wait(random.uniform(PAUSE_MIN, PAUSE_MAX))
+        except BaseException:
+            # The acquisition may have a place in line, or a grant whose reply was lost.
+            self.unlock(lock_pb2.UnlockRequest(**acquisition))
+            raise
+
+    def unlock(self, request):
+        """Sends the request until there is a reply; after the timeout of the client, in the background."""
+
+        def send():
+            with contextlib.suppress(TimeoutError, Refused):
+                self.call("Unlock", request, deadline=float("inf"))
+
+        sender = threading.Thread(target=send, daemon=True)
+        sender.start()
+        sender.join(self._timeout)
+
+    def call(self, method, request, deadline, attempt_max=ATTEMPT_MAX):
+        """Repeats a request until it has an outcome. Returns the start of the successful attempt, and its reply."""
+        partition = partition_of(request.resource, len(self.status.partitions))
+        for timeout in self._attempts(deadline):
+            address = self._choose_address(self.leaders.get(partition))
+            send = getattr(lock_pb2_grpc.LockServiceStub(self._channel(address)), method)
+            metadata = [("kapu-cluster", f"{self.status.cluster_id:016x}")]
+            sent = now()
+            try:
+                reply, call = send.with_call(request, timeout=min(timeout, attempt_max), metadata=metadata)
+            except grpc.RpcError as error:
+                self._handle_failure(error, address, partition)
+            else:
+                self.leaders[partition] = dict(call.initial_metadata()).get("kapu-leader-address", address)
+                return sent, reply
+        raise TimeoutError(f"{method} of {request.resource!r} did not succeed in time")
+
+    def _handle_failure(self, error, address, partition):
+        failure = dict(error.trailing_metadata() or ()).get("kapu-failure")
+        if failure in ("invalid-input", "full"):
+            raise Refused(error.details()) from error
+        if failure not in ("overloaded", "expired"):
+            self.leaders.pop(partition, None)
+        # The majority has confirmed the id of the cluster, so "other-cluster" means that this address is outdated.
+        if failure in (None, "stopping", "other-cluster"):
+            self._ignored_until[address] = now() + IGNORE_TIME
+
+    def _attempts(self, deadline):
+        """Yields the timeout of each attempt, and pauses between the attempts."""
+        pause = PAUSE_MIN
+        while (left := deadline - now()) > 0 and not self._closed.is_set():
+            yield min(max(left / 3, ATTEMPT_MIN), ATTEMPT_MAX, left)
+            self._closed.wait(min(random.uniform(pause / 2, pause), deadline - now()))
+            pause = min(2 * pause, PAUSE_MAX)
+
+    def _choose_address(self, leader=None):
+        members = [node.address for node in self.status.nodes]
+        for group in ([leader], members, self._configured):
+            if usable := [address for address in group if address and self._ignored_until.get(address, 0) < now()]:
+                return usable[next(self._turn) % len(usable)]
+        return min(filter(None, members + self._configured), key=self._ignored_until.get)
+
+    def _channel(self, address):
+        if address not in self._channels:
+            self._channels[address] = grpc.insecure_channel(address, CHANNEL_OPTIONS)
+        return self._channels[address]
+
+    def _statuses(self, addresses, timeout):
+        stubs = [cluster_pb2_grpc.ClusterServiceStub(self._channel(address)) for address in addresses]
+        calls = [stub.Status.future(cluster_pb2.StatusRequest(), timeout=timeout) for stub in stubs]
+        statuses = [call.result() for call in calls if call.exception() is None]
+        return [status for status in statuses if status.cluster_id and status.partitions]
+
+    def _find_cluster(self):
+        for timeout in self._attempts(now() + self._timeout):
+            statuses = self._statuses(self._configured, timeout)
+            for status in sorted(statuses, key=lambda status: -status.map_revision):
+                if sum(other.cluster_id == status.cluster_id for other in statuses) > len(self._configured) / 2:
+                    return status
+        raise TimeoutError(f"no majority of {self._configured} names the same cluster; check the addresses")
+
+    def _learn_members(self, interval):
+        while not self._closed.wait(interval):
+            for status in self._statuses([self._choose_address()], ATTEMPT_MAX):
+                known = self.status
+                is_current = status.cluster_id == known.cluster_id and status.map_revision >= known.map_revision
+                if is_current or known.cluster_id in status.predecessors:
+                    self.status = status
+
+
+class Hold:
+    """A granted lock that renews its lease. The event `ended` is set when the lock is lost or released."""
+
+    def __init__(self, client, request, sent, reply):
+        self.token = reply.fencing_token
+        self.ended = threading.Event()
+        self._client = client
+        self._identity = {"resource": request.resource, "owner": request.owner, "fencing_token": self.token}
+        self._certain_until = certain_until(sent, reply)
+        self._mutex = threading.RLock()
+        threading.Thread(target=self._renew, args=[sent, request.ttl_ms], daemon=True).start()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.release()
+
+    def is_held(self):
+        """Returns whether the lock is certainly held now. After False, the result is never True again."""
+        with self._mutex:
+            if now() >= self._certain_until:
+                self.ended.set()
+            return not self.ended.is_set()
+
+    def release(self):
+        self.ended.set()
+        self._client.unlock(lock_pb2.UnlockRequest(**self._identity))
+
+    def _renew(self, sent, ttl_ms):
+        request = lock_pb2.ExtendRequest(**self._identity, ttl_ms=ttl_ms)
+        with contextlib.suppress(TimeoutError, Refused):
+            while not self.ended.wait((self._certain_until - sent) / 3 - (now() - sent)):
+                sent, reply = self._client.call("Extend", request, self._certain_until)
+                with self._mutex:
+                    if reply.outcome != lock_pb2.OUTCOME_EXTENDED or not self.is_held():
+                        break
+                    self._certain_until = certain_until(sent, reply)
+        self.ended.set()

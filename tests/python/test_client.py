@@ -1,0 +1,163 @@
+"""The client of kapu_client.py against real nodes, with faults. The option -s of pytest shows the figures."""
+
+import threading
+import time
+
+import pytest
+from kapu.v1 import lock_pb2, lock_pb2_grpc
+
+from kapu_client import Client, Refused, partition_of
+from nodes import LONG_MS, TIMEOUT, Cluster, Node, free_address, poll
+
+LONG = LONG_MS / 1000
+
+
+@pytest.fixture
+def client(cluster):
+    with Client(cluster.addresses, TIMEOUT) as client:
+        yield client
+
+
+class Workers:
+    """Four clients that contend for one lock. Each records its token at the start and at the end of its work."""
+
+    def __init__(self, threads, addresses, name):
+        self.tokens = []
+        self.holds = [0] * 4
+        self.lost = 0
+        self._mutex = threading.Lock()
+        self._stop = threading.Event()
+        self._tasks = [threads.submit(self._work, worker, addresses, name) for worker in range(4)]
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self._stop.set()
+        for task in self._tasks:
+            task.result()
+
+    def _work(self, worker, addresses, name):
+        with Client(addresses, TIMEOUT) as client:
+            while not self._stop.is_set():
+                with client.lock(name, ttl=4, timeout=TIMEOUT) as hold:
+                    self._record(hold, "start")
+                    time.sleep(0.005)  # The work, during which a second holder would record its token.
+                    self._record(hold, "stop")
+                self.holds[worker] += 1
+
+    def _record(self, hold, step):
+        with self._mutex:
+            if hold.is_held():
+                self.tokens.append((hold.token, step))
+            elif step == "stop":
+                self.lost += 1
+
+    def await_progress(self):
+        before = list(self.holds)
+        poll(lambda: all(new >= old + 5 for new, old in zip(self.holds, before)))
+
+    def check(self):
+        assert self.tokens
+        assert self.tokens == sorted(set(self.tokens)), "two holds overlap, or a token has not grown"
+        print(f"\n{sum(self.holds)} holds, by worker {self.holds}; {self.lost} lost")
+
+
+@pytest.mark.parametrize("resource, expected", [("a", 719), ("orders/42", 565), ("späti", 96)])
+def test_the_hash_gives_the_documented_partitions(resource, expected):
+    assert partition_of(resource, 1000) == expected
+
+
+def test_the_client_learns_the_leader_from_a_forwarded_reply(cluster, follower, client, name, partition):
+    def learned_leader():
+        client.leaders[partition] = follower.address
+        client.call("Get", lock_pb2.GetRequest(resource=name), deadline=float("inf"))
+        return client.leaders[partition]
+
+    poll(lambda: learned_leader() == cluster.leader(partition).address)
+
+
+def test_an_invalid_request_is_refused(client):
+    with pytest.raises(Refused):
+        client.lock("", LONG, TIMEOUT)
+
+
+def test_a_waiter_that_gives_up_leaves_the_line(follower, client, name):
+    with client.lock(name, LONG, TIMEOUT):
+        with pytest.raises(TimeoutError):
+            client.lock(name, LONG, timeout=0.3)
+        poll(lambda: not follower.waiters(name))
+    assert follower.holder(name) is None
+
+
+def test_a_cancelled_lock_call_at_a_follower_leaves_the_line(follower, client, name):
+    request = lock_pb2.LockRequest(resource=name, owner=b"waiter", ttl_ms=LONG_MS, acquisition=1)
+
+    def wait_and_cancel():
+        call = lock_pb2_grpc.LockServiceStub(channel).Lock.future(request, timeout=LONG)
+        poll(lambda: follower.waiters(name) or call.done())
+        return call.cancel()
+
+    with client.lock(name, LONG, TIMEOUT), follower.channel() as channel:
+        poll(wait_and_cancel)
+        poll(lambda: not follower.waiters(name))
+    assert follower.holder(name) is None
+
+
+def test_locks_stay_exclusive_and_held_while_leaders_are_killed_and_hung(cluster, client, threads, name, partition):
+    # The long hold is in the same partition, so that each fault hits its leader, too.
+    names = (f"{name}/{number}" for number in range(1000))
+    long_name = next(other for other in names if partition_of(other, len(client.status.partitions)) == partition)
+    ttl = 12
+    with client.lock(long_name, ttl, TIMEOUT) as hold, Workers(threads, cluster.addresses, name) as workers:
+        faults = 0
+        while faults < 4 or cluster.nodes[0].holder(long_name)["held_for_ms"] <= ttl * 1000:
+            workers.await_progress()
+            fault = (Node.kill, Node.hang)[faults % 2]
+            fault(cluster.leader(partition))
+            faults += 1
+            workers.await_progress()
+            cluster.heal()
+            assert hold.is_held()
+        assert cluster.nodes[0].holder(long_name)["fencing_token"] == hold.token
+    workers.check()
+    print(f"{faults} faults")
+
+
+def test_holds_and_tokens_survive_a_restart_of_all_nodes(cluster, client, threads, name):
+    with client.lock(f"{name}/long", LONG, TIMEOUT) as hold, Workers(threads, cluster.addresses, name) as workers:
+        workers.await_progress()
+        cluster.kill()
+        cluster.heal()
+        workers.await_progress()
+        assert cluster.nodes[0].holder(f"{name}/long")["fencing_token"] == hold.token
+    workers.check()
+
+
+def test_the_loss_is_reported_when_all_nodes_are_gone(cluster, client, name):
+    hold = client.lock(name, ttl=1.5, timeout=TIMEOUT)
+    cluster.kill()
+    assert hold.ended.wait(TIMEOUT)
+    assert not hold.is_held()
+
+
+def test_the_client_works_when_it_reaches_only_a_follower(tmp_path, threads, name):
+    unreachable = [["--advertise", free_address()] for _ in range(2)]
+    with Cluster(tmp_path, ["--priority", 0], *unreachable) as cluster:
+        with Workers(threads, [cluster.follower().address], name) as workers:
+            workers.await_progress()
+    workers.check()
+
+
+def test_the_client_learns_a_new_member(tmp_path):
+    with Cluster(tmp_path, [], []) as cluster, Client(cluster.addresses, TIMEOUT, status_interval=0.05) as client:
+        added = cluster.add_node()
+        poll(lambda: added.address in [node.address for node in client.status.nodes])
+
+
+def test_a_node_of_another_cluster_grants_no_lock(cluster, tmp_path, name, partition):
+    with Cluster(tmp_path, []) as other, Client(other.addresses + cluster.addresses, TIMEOUT) as client:
+        client.leaders[partition] = other.addresses[0]
+        with client.lock(name, LONG, TIMEOUT):
+            assert other.nodes[0].holder(name) is None
+            assert cluster.nodes[0].holder(name)["owner"] == client.owner.decode()

@@ -1,0 +1,42 @@
+"""Health checks and reflection. test_no_majority.py checks a node that is not ready."""
+
+import grpc
+import pytest
+from google.protobuf.descriptor_pool import DescriptorPool
+from grpc_health.v1 import health_pb2, health_pb2_grpc
+from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
+
+from nodes import TIMEOUT, Cluster, poll
+
+
+def test_a_follower_is_live_and_ready(follower):
+    assert follower.get("/livez").status_code == 200
+    assert follower.get("/readyz").status_code == 200
+    request, serving = health_pb2.HealthCheckRequest(), health_pb2.HealthCheckResponse.SERVING
+    with follower.channel() as channel:
+        health = health_pb2_grpc.HealthStub(channel)
+        poll(lambda: health.Check(request, timeout=TIMEOUT).status == serving)
+        assert any(reply.status == serving for reply in health.Watch(request, timeout=TIMEOUT))
+
+
+def test_the_health_of_an_unknown_service_is_not_found(follower):
+    with follower.channel() as channel, pytest.raises(grpc.RpcError) as error:
+        health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest(service="unknown"), timeout=TIMEOUT)
+    assert error.value.code() == grpc.StatusCode.NOT_FOUND
+
+
+def test_reflection_describes_each_service(follower):
+    with follower.channel() as channel:
+        database = ProtoReflectionDescriptorDatabase(channel)
+        services = set(database.get_services())
+        assert services >= {"kapu.v1.LockService", "kapu.v1.ClusterService", "Locker", "grpc.health.v1.Health"}
+        pool = DescriptorPool(database)
+        for service in services:
+            assert pool.FindServiceByName(service).methods
+
+
+def test_reflection_can_be_disabled(tmp_path):
+    with Cluster(tmp_path, ["--reflection", "false"]) as cluster, cluster.nodes[0].channel() as channel:
+        with pytest.raises(grpc.RpcError) as error:
+            ProtoReflectionDescriptorDatabase(channel).get_services()
+    assert error.value.code() == grpc.StatusCode.UNIMPLEMENTED

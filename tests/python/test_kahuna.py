@@ -1,0 +1,129 @@
+"""Kahuna's protocol through a follower. The same cases run over gRPC and over plain HTTP."""
+
+import time
+
+import kahuna_pb2 as kahuna
+import pytest
+
+from kahuna_client import GrpcLocker, HttpLocker
+from nodes import LONG_MS, poll
+
+
+@pytest.fixture(params=[GrpcLocker, HttpLocker], ids=["grpc", "http"])
+def locker(request, follower):
+    return request.param(follower)
+
+
+@pytest.mark.parametrize("durability", [kahuna.EPHEMERAL, kahuna.PERSISTENT], ids=["ephemeral", "persistent"])
+def test_a_lock_is_taken_extended_and_freed(locker, name, durability):
+    locked = locker.lock(name, b"a", LONG_MS, durability)
+    assert locked.Type == kahuna.LOCKED and locked.FencingToken >= 1
+    got = locker.get(name, durability)
+    assert (got.Type, got.Owner, got.FencingToken) == (kahuna.GOT, b"a", locked.FencingToken)
+    assert 0 < got.ExpiresPhysical - time.time() * 1000 < 2 * LONG_MS, "the end is not in Unix milliseconds"
+    extended = locker.extend(name, b"a", 3 * LONG_MS, durability)
+    assert (extended.Type, extended.FencingToken) == (kahuna.EXTENDED, locked.FencingToken)
+    assert locker.get(name, durability).ExpiresPhysical > got.ExpiresPhysical + LONG_MS
+    assert locker.unlock(name, b"a", durability).Type == kahuna.UNLOCKED
+    assert locker.get(name, durability).Type == kahuna.LOCK_DOES_NOT_EXIST
+
+
+def test_another_owner_cannot_take_extend_or_free_a_lock(locker, name):
+    locker.lock(name, b"a")
+    assert locker.lock(name, b"b").Type == kahuna.BUSY
+    assert locker.extend(name, b"b").Type == kahuna.INVALID_OWNER
+    assert locker.unlock(name, b"b").Type == kahuna.INVALID_OWNER
+    assert locker.get(name).Owner == b"a"
+
+
+def test_an_expired_lock_goes_to_the_next_owner_with_a_greater_token(locker, name):
+    first = locker.lock(name, b"a", lease_ms=100)
+    assert first.Type == kahuna.LOCKED
+    poll(lambda: locker.get(name).Type == kahuna.LOCK_DOES_NOT_EXIST)
+    assert locker.extend(name, b"a").Type == kahuna.LOCK_DOES_NOT_EXIST
+    second = locker.lock(name, b"b")
+    assert second.Type == kahuna.LOCKED and second.FencingToken > first.FencingToken
+
+
+@pytest.mark.parametrize("durability", [kahuna.EPHEMERAL, kahuna.PERSISTENT], ids=["ephemeral", "persistent"])
+def test_empty_names_and_owners_are_invalid(locker, name, durability):
+    assert locker.get("", durability).Type == kahuna.INVALID_INPUT
+    for call in (locker.lock, locker.extend, locker.unlock):
+        assert call("", b"a", durability=durability).Type == kahuna.INVALID_INPUT
+        assert call(name, b"", durability=durability).Type == kahuna.INVALID_INPUT
+
+
+def test_leases_outside_the_limits_are_invalid(locker, name):
+    for lease_ms in (-1, 0, 86_400_001):
+        assert locker.lock(name, b"a", lease_ms).Type == kahuna.INVALID_INPUT
+
+
+def test_a_binary_owner_is_kept_exactly(locker, name):
+    owner = bytes(range(256))
+    locker.lock(name, owner)
+    assert locker.get(name).Owner == owner
+    assert locker.unlock(name, owner[:-1] + b"\xfe").Type == kahuna.INVALID_OWNER
+    assert locker.unlock(name, owner).Type == kahuna.UNLOCKED
+
+
+def test_the_two_durabilities_are_separate_name_spaces(locker, follower, name):
+    assert locker.lock(name, b"a").Type == kahuna.LOCKED
+    assert locker.lock(name, b"b", durability=kahuna.EPHEMERAL).Type == kahuna.LOCKED
+    assert (locker.get(name).Owner, locker.get(name, kahuna.EPHEMERAL).Owner) == (b"a", b"b")
+    assert follower.holder(f".ephemeral/{name}")["owner"] == "b"
+    assert locker.lock(f".ephemeral/{name}", b"b").Type == kahuna.INVALID_INPUT
+
+
+def test_a_persistent_lock_is_the_lock_of_kapu_with_that_name(locker, follower, name):
+    assert locker.lock(name, b"a").FencingToken == follower.holder(name)["fencing_token"]
+    assert follower.post("/v1/lock", resource=name, owner="b", ttl_ms=LONG_MS).status_code == 423
+    locker.unlock(name, b"a")
+    assert follower.post("/v1/lock", resource=name, owner="b", ttl_ms=LONG_MS).ok
+    assert locker.lock(name, b"a").Type == kahuna.BUSY
+
+
+def test_the_authorization_header_is_ignored(locker, name):
+    for headers in ({}, {"authorization": "Bearer xxx"}, {"authorization": "no scheme"}):
+        locker.headers = headers
+        assert locker.lock(name, b"a").Type == kahuna.LOCKED
+
+
+def test_a_forwarded_reply_names_the_leader(locker, cluster, name, partition):
+    poll(lambda: locker.lock(name, b"a").ServedFrom == cluster.leader(partition).url)
+
+
+def test_each_request_in_a_batch_of_200_gets_its_own_answer(follower, name):
+    names = {number: f"{name}/{number}" if number % 10 else "" for number in range(1, 201)}
+    steps = [
+        (kahuna.TRY_LOCK, "TryLock", {"Owner": b"a", "ExpiresMs": LONG_MS}, kahuna.LOCKED),
+        (kahuna.EXTEND_LOCK, "ExtendLock", {"Owner": b"a", "ExpiresMs": LONG_MS}, kahuna.EXTENDED),
+        (kahuna.GET_LOCK, "GetLock", {}, kahuna.GOT),
+        (kahuna.UNLOCK, "Unlock", {"Owner": b"b"}, kahuna.INVALID_OWNER),
+    ]
+
+    def send(kind, payload, fields):
+        replies = GrpcLocker(follower).batch(
+            kahuna.BatchClientLockRequest(Type=kind, RequestId=number, **{payload: {"Resource": resource, **fields}})
+            for number, resource in names.items()
+        )
+        assert [(reply.Type, reply.WhichOneof("Payload")) for reply in replies] == [(kind, payload)] * 200
+        return {reply.RequestId: getattr(reply, payload).Type for reply in replies}
+
+    for *step, expected in steps:
+        types = poll(lambda: send(*step), lambda types: kahuna.MUST_RETRY not in types.values())
+        assert types == {number: expected if resource else kahuna.INVALID_INPUT for number, resource in names.items()}
+
+
+def test_a_batch_continues_after_a_request_without_a_payload(follower, name):
+    empty = kahuna.BatchClientLockRequest(RequestId=1)
+    valid = kahuna.BatchClientLockRequest(Type=kahuna.GET_LOCK, RequestId=2, GetLock={"Resource": name})
+    assert sorted(reply.RequestId for reply in GrpcLocker(follower).batch([empty, valid])) == [1, 2]
+
+
+def test_a_lock_stays_held_when_its_leader_is_killed(locker, cluster, name, partition):
+    token = locker.lock(name, b"a").FencingToken
+    cluster.leader(partition).kill()
+    assert locker.lock(name, b"b").Type == kahuna.BUSY
+    assert locker.extend(name, b"a").FencingToken == token
+    assert locker.unlock(name, b"a").Type == kahuna.UNLOCKED
+    assert locker.lock(name, b"b").FencingToken > token

@@ -1,0 +1,71 @@
+"""The replies of a follower whose two peers hang.
+
+A node looks for a leader for 10 s. So one fixture starts all calls together, and each test checks one reply.
+"""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import kahuna_pb2 as kahuna
+import pytest
+from grpc_health.v1 import health_pb2, health_pb2_grpc
+
+from kahuna_client import GrpcLocker, HttpLocker
+from nodes import LONG_MS, TIMEOUT, poll
+
+
+def lock(node, name):
+    return node.send_once("POST", "/v1/lock", json={"resource": name, "owner": "a", "ttl_ms": LONG_MS})
+
+
+def lock_until_failure(node):
+    """Sends calls without a pause, so that the node forwards one of them before it notices the fault."""
+    while (reply := lock(node, "forwarded")).ok:
+        pass
+    return reply
+
+
+@pytest.fixture(scope="module")
+def node(shared_cluster):
+    shared_cluster.heal()
+    return shared_cluster.follower()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def calls(shared_cluster, node):
+    with ThreadPoolExecutor(16) as threads:
+        calls = {"forwarded": [threads.submit(lock_until_failure, node) for _ in range(4)]}
+        try:
+            poll(lambda: node.holder("forwarded"))
+        finally:
+            for peer in shared_cluster.nodes[1:]:
+                peer.hang()
+        poll(lambda: not any(node.status()["leaders"]))
+        calls["refused"] = threads.submit(lock, node, "refused")
+        for locker in (GrpcLocker, HttpLocker):
+            calls[locker] = threads.submit(locker(node).send_once, "TryLock", Resource="a", Owner=b"a", ExpiresMs=1)
+        yield calls
+    shared_cluster.heal()
+
+
+def test_the_node_is_live_but_not_ready(node):
+    assert node.send_once("GET", "/livez").status_code == 200
+    assert node.send_once("GET", "/readyz").status_code == 503
+    assert node.status()["not_ready"]
+    with node.channel() as channel:
+        reply = health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest(), timeout=TIMEOUT)
+    assert reply.status == reply.NOT_SERVING
+
+
+@pytest.mark.parametrize("locker", [GrpcLocker, HttpLocker], ids=["grpc", "http"])
+def test_a_kahuna_client_gets_must_retry_in_a_successful_reply(calls, locker):
+    assert calls[locker].result().Type == kahuna.MUST_RETRY
+
+
+def test_a_rest_call_without_a_leader_is_unavailable(calls):
+    reply = calls["refused"].result()
+    assert (reply.status_code, reply.json()["type"]) == (503, "urn:kapu:unavailable")
+
+
+def test_a_rest_call_whose_forward_is_lost_is_unknown(calls):
+    replies = [call.result() for call in calls["forwarded"]]
+    assert (504, "urn:kapu:unknown") in [(reply.status_code, reply.json()["type"]) for reply in replies]

@@ -1,0 +1,275 @@
+"""The calls and errors of REST.md, through a follower. test_no_majority.py checks the errors 503 and 504."""
+
+import contextlib
+import http.client
+import json
+import re
+import shutil
+import subprocess
+import time
+
+import pytest
+from kapu.v1 import lock_pb2, lock_pb2_grpc
+
+from nodes import LONG_MS, PARTITIONS, ROOT, TIMEOUT, Cluster, poll
+
+
+def success(reply):
+    assert reply.status_code == 200, reply.text
+    return reply.json()
+
+
+def problem(reply):
+    """Checks the format of RFC 9457, and returns the status and the name of the error."""
+    assert reply.headers["content-type"] == "application/problem+json", reply.text
+    body = reply.json()
+    assert body["status"] == reply.status_code and body["title"] and body["detail"]
+    assert body["type"].startswith("urn:kapu:")
+    return reply.status_code, body["type"].removeprefix("urn:kapu:")
+
+
+def lock(node, name, owner, ttl_ms=LONG_MS, **fields):
+    return node.post("/v1/lock", resource=name, owner=owner, ttl_ms=ttl_ms, **fields)
+
+
+def unlock(node, name, owner, **fields):
+    return node.post("/v1/unlock", resource=name, owner=owner, **fields)
+
+
+@contextlib.contextmanager
+def watch(node, headers=None, **query):
+    with node.send("GET", "/v1/watch", params=query, headers=headers, stream=True) as reply:
+        assert reply.headers["content-type"] == "text/event-stream"
+        yield parse_events(reply.iter_lines(chunk_size=None))
+
+
+def parse_events(lines):
+    fields = {}
+    deadline = time.monotonic() + TIMEOUT
+    for line in lines:
+        assert time.monotonic() < deadline, "the expected event has not arrived"
+        key, _, value = line.decode().partition(":")
+        fields[key] = value.removeprefix(" ")
+        if not line and "data" in fields:
+            yield {"event": fields.get("event"), "id": fields.get("id"), **json.loads(fields["data"])}
+            fields = {}
+
+
+@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
+def test_the_shell_example_works(follower):
+    example = re.search(r"```sh\n(.*?)```", (ROOT / "REST.md").read_text(), re.DOTALL)[1]
+    assert "http://127.0.0.1:2070" in example
+    script = example.replace("http://127.0.0.1:2070", follower.url)
+    assert b'"holder"' in subprocess.check_output(["sh", "-ec", script], timeout=TIMEOUT)
+    assert follower.holder("deploy") is None
+
+
+def test_a_lock_is_taken_extended_described_and_freed(follower, name):
+    token = success(lock(follower, name, "a", info="first"))["fencing_token"]
+    hold = {"resource": name, "owner": "a", "fencing_token": token}
+    assert follower.holder(name)["info"] == "first"
+    assert success(follower.post("/v1/extend", **hold, ttl_ms=2 * LONG_MS))["fencing_token"] == token
+    success(follower.post("/v1/set-info", **hold, info="später"))
+    holder = follower.holder(name)
+    assert (holder["owner"], holder["info"], holder["fencing_token"]) == ("a", "später", token)
+    assert holder["expires_in_ms"] > LONG_MS
+    success(follower.post("/v1/unlock", **hold))
+    assert follower.holder(name) is None
+
+
+def test_a_busy_lock_names_its_holder(follower, name):
+    lock(follower, name, "a")
+    reply = lock(follower, name, "b")
+    assert problem(reply) == (423, "busy")
+    assert reply.json()["holder"]["owner"] == "a"
+
+
+def test_only_the_holder_extends_or_frees_a_lock(follower, name):
+    def errors(owner, **fields):
+        extend = follower.post("/v1/extend", resource=name, owner=owner, ttl_ms=LONG_MS, **fields)
+        return {problem(extend), problem(unlock(follower, name, owner, **fields))}
+
+    assert errors("a") == {problem(follower.get("/v1/lock", resource=name))} == {(404, "not-held")}
+    token = success(lock(follower, name, "a"))["fencing_token"]
+    assert errors("b") == errors("a", fencing_token=token + 1) == {(409, "other-holder")}
+
+
+def test_permits_limit_the_number_of_holders(follower, name):
+    assert [success(lock(follower, name, owner, permits=2))["slot"] for owner in "ab"] == [0, 1]
+    assert problem(lock(follower, name, "c", permits=2)) == (423, "busy")
+
+
+def test_keep_alive_prolongs_holds_and_reports_a_forced_release(follower, name):
+    names = [f"{name}/{number}" for number in range(12)]
+    holds = [{"resource": key, "fencing_token": success(lock(follower, key, "a"))["fencing_token"]} for key in names]
+    success(follower.post("/v1/force-release", **holds[-1]))
+    kept = poll(
+        lambda: success(follower.post("/v1/keep-alive", holds=holds, ttl_ms=2 * LONG_MS)),
+        lambda kept: not kept["failed"],
+    )
+    assert kept == {"lost": [11], "failed": [], "wanted": []}
+    assert all(follower.holder(key)["expires_in_ms"] > LONG_MS for key in names[:-1])
+
+
+def test_the_status_shows_nodes_and_leaders(cluster, follower):
+    status = follower.status()
+    assert (status["node"], len(status["leaders"])) == (follower.number, PARTITIONS)
+    poll(lambda: [node["address"] for node in follower.status()["nodes"]] == cluster.addresses)
+
+
+def test_a_forwarded_reply_names_the_leader(cluster, follower, name, partition):
+    poll(lambda: lock(follower, name, "a").headers.get("kapu-leader-address") == cluster.leader(partition).address)
+
+
+@pytest.mark.parametrize("wrong", [{"resource": ""}, {"resource": "ä" * 513}, {"ttl_ms": 0}, {"wait": 1}])
+def test_a_wrong_field_is_invalid_input(follower, name, wrong):
+    body = {"resource": name, "owner": "a", "ttl_ms": LONG_MS} | wrong
+    assert problem(follower.post("/v1/lock", **body)) == (400, "invalid-input")
+
+
+def test_a_wrong_body_path_or_method_is_a_problem(follower):
+    assert problem(follower.send("POST", "/v1/lock", data="{")) == (400, "invalid-input")
+    assert problem(follower.get("/v1/nothing")) == (404, "wrong-path")
+    assert problem(follower.get("/v1/unlock")) == (405, "wrong-method")
+
+
+def test_calls_for_another_cluster_or_from_a_web_page_change_nothing(follower, name):
+    def send(headers):
+        body = {"resource": name, "owner": "a", "ttl_ms": LONG_MS}
+        return follower.send("POST", "/v1/lock", json=body, headers=headers)
+
+    assert problem(send({"kapu-cluster": "0123456789abcdef"})) == (421, "other-cluster")
+    assert problem(send({"Origin": "https://example.com"})) == (403, "forbidden")
+    assert follower.holder(name) is None
+    success(send({"kapu-cluster": follower.status()["cluster_id"]}))
+
+
+def test_a_full_line_refuses_the_next_waiter(tmp_path, threads, name):
+    limit = ["--lock-waiters-max", 1]
+    with Cluster(tmp_path, ["--priority", 0, *limit], limit, limit) as cluster:
+        follower = cluster.follower()
+        lock(follower, name, "a")
+        waiter = threads.submit(lock, follower, name, "b", wait_ms=LONG_MS)
+        poll(lambda: follower.waiters(name))
+        assert problem(lock(follower, name, "c", wait_ms=LONG_MS)) == (429, "full")
+        unlock(follower, name, "a")
+        success(waiter.result())
+
+
+def test_a_body_may_have_96_kib(follower, name):
+    body = json.dumps({"resource": name, "owner": "a", "ttl_ms": LONG_MS}).ljust(96 * 1024)
+    assert problem(follower.send("POST", "/v1/lock", data=body + " ")) == (400, "invalid-input")
+    success(follower.send("POST", "/v1/lock", data=body))
+
+
+@pytest.mark.parametrize("kills_leader", [False, True], ids=["no fault", "killed leader"])
+def test_waiters_get_the_lock_in_order(cluster, follower, threads, name, partition, kills_leader):
+    tokens = [success(lock(follower, name, "a"))["fencing_token"]]
+    calls = {}
+    for owner in "dbc":
+        body = {"resource": name, "owner": owner, "ttl_ms": LONG_MS, "wait_ms": LONG_MS}
+        calls[owner] = threads.submit(follower.send_once, "POST", "/v1/lock", json=body)
+        poll(lambda: follower.waiters(name) == list(calls))
+    if kills_leader:
+        cluster.leader(partition).kill()
+    for holder, waiter in zip("adb", calls):
+        assert not calls[waiter].done()
+        unlock(follower, name, holder)
+        tokens.append(success(calls[waiter].result())["fencing_token"])
+    assert tokens == sorted(set(tokens))
+
+
+def test_a_waiter_leaves_the_line_after_its_timeout(follower, name):
+    lock(follower, name, "a")
+    assert problem(lock(follower, name, "b", wait_ms=200)) == (423, "busy")
+    assert follower.waiters(name) == []
+
+
+def test_a_waiter_that_disconnects_leaves_the_line(follower, name):
+    lock(follower, name, "a")
+    body = {"resource": name, "owner": "b", "ttl_ms": LONG_MS, "wait_ms": LONG_MS}
+    with contextlib.closing(http.client.HTTPConnection(follower.address)) as connection:
+        connection.request("POST", "/v1/lock", json.dumps(body))
+        poll(lambda: follower.waiters(name))
+    poll(lambda: not follower.waiters(name))
+    unlock(follower, name, "a")
+    assert follower.holder(name) is None
+
+
+def test_pages_list_more_than_1000_locks_in_order(follower, name):
+    names = [f"{name}/{number:04}" for number in range(1100)]
+    missing = dict(enumerate(names, 1))
+
+    def take_missing_locks():
+        hold = {"owner": b"a", "ttl_ms": LONG_MS}
+        requests = [
+            lock_pb2.PipelineRequest(id=number, forward=True, try_lock={"resource": resource, **hold})
+            for number, resource in missing.items()
+        ]
+        for reply in lock_pb2_grpc.LockServiceStub(channel).Pipeline(iter(requests), timeout=TIMEOUT):
+            if reply.reply.outcome == lock_pb2.OUTCOME_LOCKED:
+                del missing[reply.id]
+        return not missing
+
+    with follower.channel() as channel:
+        poll(take_missing_locks)
+    pages = [success(follower.get("/v1/locks", prefix=name))]
+    while after := pages[-1].get("next"):
+        pages.append(success(follower.get("/v1/locks", prefix=name, after=after)))
+    assert all(len(page["items"]) <= 1000 for page in pages)
+    assert [item["resource"] for page in pages for item in page["items"]] == names
+
+
+def test_a_watch_reports_its_prefix_and_continues_at_other_nodes(cluster, follower, name):
+    with watch(follower, prefix=name) as events:
+        assert next(events)["event"] == "started"
+        lock(follower, f"other/{name}", "a")
+        lock(follower, name, "a")
+        granted = next(events)
+    assert (granted["event"], granted["kind"], granted["resource"]) == (None, "granted", name)
+    unlock(follower, name, "a")
+    lock(follower, name, "b")
+    positions = [{"after": granted["id"]}, {"headers": {"Last-Event-ID": granted["id"]}}]
+    for node, position in zip(cluster.nodes[1:], positions):
+        with watch(node, prefix=name, **position) as events:
+            changes = ((event["kind"], event["owner"]) for event in events if event["event"] != "started")
+            assert [next(changes), next(changes)] == [("released", "a"), ("granted", "b")]
+
+
+def test_a_watch_continues_when_the_leader_is_killed(cluster, follower, name, partition):
+    with watch(follower, prefix=name) as events:
+        assert next(events)["event"] == "started"
+        cluster.leader(partition).kill()
+        lock(follower, name, "a")
+        event = next(events)
+        assert event.get("kind") == "granted", event
+
+
+def test_a_watch_with_the_id_of_another_cluster_reports_missing_events(follower, tmp_path):
+    with Cluster(tmp_path, []) as other, watch(other.nodes[0]) as events:
+        after = next(events)["id"]
+    with watch(follower, after=after) as events:
+        assert [next(events)["event"], next(events)["event"]] == ["started", "compacted"]
+
+
+def test_a_watch_id_with_another_number_of_partitions_is_refused(follower, tmp_path):
+    with Cluster(tmp_path, [], partitions=1) as other, watch(other.nodes[0]) as events:
+        after = next(events)["id"]
+    with follower.send("GET", "/v1/watch", params={"after": after}, stream=True) as reply:
+        assert reply.status_code == 410
+        assert problem(reply) == (410, "compacted")
+
+
+def test_terraform_locks_a_state_and_learns_the_holder(follower, name):
+    path = f"/v1/terraform/{name}"
+    first = {"ID": "id-1", "Operation": "OperationTypeApply", "Who": "ann@host", "Created": "2025-01-01T00:00:00Z"}
+    second = first | {"ID": "id-2", "Who": "bob@host"}
+    assert follower.send("LOCK", path, json=first).status_code == 200
+    assert follower.holder(name)["expires_in_ms"] > 23 * 3_600_000
+    busy = follower.send("LOCK", path, json=second)
+    assert busy.status_code == 423 and busy.json().items() >= first.items()
+    assert not follower.send("UNLOCK", path, json=second).ok
+    assert follower.holder(name)["owner"] == "id-1"
+    assert follower.send("UNLOCK", path, json=first).status_code == 200
+    assert follower.send("LOCK", path, json=second, params={"ttl_ms": LONG_MS}).status_code == 200
+    assert follower.holder(name)["expires_in_ms"] <= LONG_MS
