@@ -224,12 +224,12 @@ pub const PIPELINE_WAITERS_MAX: usize = 16 * 1024;
 /// The maximum number of forced releases that a client has not read in one pipeline. It is not told of further ones.
 pub const PIPELINE_NOTICES_MAX: usize = 256;
 /// The maximum number of requests in progress that a node may forward: all except those in pipelines without `forward`.
-/// Above it, they are refused as overloaded.
+/// As many more may wait for locks, and as many for events. Above it, they are refused as overloaded.
 pub const FORWARDED_REQUESTS_MAX: usize = 64 * 1024;
 /// The maximum number of places in lines that a node keeps for clients of REST and etcd, including those that it has
-/// yet to give up. Above it, requests that wait are refused as overloaded. It leaves room for the requests that free
-/// the locks.
-pub const PLACES_KEPT_MAX: usize = FORWARDED_REQUESTS_MAX / 4;
+/// yet to give up. Above it, requests that wait are refused as overloaded. All of them fit into the pipeline to a
+/// leader.
+pub const PLACES_KEPT_MAX: usize = PIPELINE_WAITERS_MAX;
 /// The maximum number of requests in progress in one stream of Kahuna or etcd. At the limit, the stream is not read.
 pub const STREAM_REQUESTS_MAX: usize = 256;
 /// The maximum size of the body of a REST request, in bytes. JSON needs up to six bytes for each byte of a text.

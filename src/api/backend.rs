@@ -34,6 +34,8 @@ pub trait Backend: Send + Sync + 'static {
     fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError>;
     /// The cluster of the node. Until it is known, the node accepts requests for any cluster.
     fn cluster(&self) -> Option<ClusterId>;
+    /// The number of partitions of the cluster.
+    fn partitions(&self) -> u32;
     /// The current status of the node.
     fn status(&self) -> NodeStatus;
     /// Executes an administration request.
@@ -51,6 +53,10 @@ impl Backend for LockHandle {
 
     fn cluster(&self) -> Option<ClusterId> {
         self.node().cluster()
+    }
+
+    fn partitions(&self) -> u32 {
+        self.node().partitions()
     }
 
     fn status(&self) -> NodeStatus {
@@ -81,6 +87,10 @@ impl Backend for Forwarder {
 
     fn cluster(&self) -> Option<ClusterId> {
         self.own().cluster()
+    }
+
+    fn partitions(&self) -> u32 {
+        self.own().partitions()
     }
 
     fn status(&self) -> NodeStatus {

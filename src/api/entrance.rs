@@ -68,14 +68,13 @@ impl Entrance {
         };
         // Only errors show the endpoint.
         let client = Client::new(env, [format!("this-node:{}", address.port())]).expect("it is a valid endpoint");
-        let status = backend.status();
-        let partitions = u32::try_from(status.partitions.len()).expect("their number is limited");
+        let (node, partitions) = (backend.status().node_id, backend.partitions());
         Self {
             backend,
             proxy: Proxy::new(client, partitions),
             pipelines: Arc::default(),
             port: Port::Clients,
-            node: status.node_id,
+            node,
             partitions,
             running,
         }

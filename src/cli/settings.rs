@@ -79,7 +79,8 @@ pub struct Settings {
     /// accepted [default: 1073741824]
     #[arg(long, env = "KAPU_STATE_BYTES_MAX", value_name = "BYTES")]
     pub state_bytes_max: Option<usize>,
-    /// The maximum number of locks that an owner holds or waits for [default: no limit]
+    /// The maximum number of locks that an owner holds or waits for; not for leases of etcd, which have their own limit
+    /// [default: no limit]
     #[arg(long, env = "KAPU_OWNER_LOCKS_MAX", value_name = "N")]
     pub owner_locks_max: Option<u64>,
     /// The maximum number of clients that wait for the same lock [default: 65536]

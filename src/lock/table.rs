@@ -20,7 +20,7 @@ use super::outcome::Outcome;
 use super::succession::Succession;
 use super::waiters::{self, Turn, Waiters};
 use crate::machine::Ticket;
-use crate::types::{AcquisitionId, FencingToken, LogTime, Owner, Resource};
+use crate::types::{AcquisitionId, FencingToken, Info, LogTime, Owner, Resource};
 
 /// The locks of one partition.
 ///
@@ -256,7 +256,7 @@ impl Table {
         {
             let mut holds = self.holds.of(resource.as_str()).iter();
             let hold = holds.find(|hold| hold.fencing_token == *fencing_token)?;
-            return info.as_str().len().checked_sub(hold.info.as_str().len());
+            return longer_by(info, &hold.info);
         }
         let Command::Lock(wanted) = command else {
             return None;
@@ -268,6 +268,9 @@ impl Table {
             info,
             ..
         } = wanted;
+        if let Some(old) = self.session_info(wanted) {
+            return longer_by(info, old);
+        }
         if self.has_hold(wanted) || self.waiters.find(resource, owner, *acquisition).is_some() {
             return None;
         }
@@ -425,4 +428,12 @@ impl Table {
         let first = self.next_deadline();
         assert!(first.is_none_or(|end| end >= self.now), "an ended lease is still held");
     }
+}
+
+/// By how many bytes `new` is longer than `old`, if it is.
+fn longer_by(new: &Info, old: &Info) -> Option<usize> {
+    new.as_str()
+        .len()
+        .checked_sub(old.as_str().len())
+        .filter(|bytes| *bytes > 0)
 }

@@ -57,6 +57,8 @@ type Connections = BTreeMap<NodeId, Arc<Connection>>;
 /// The connection to one peer. Its sender stops when this is dropped.
 struct Connection {
     addresses: Vec<String>,
+    /// The address that the sender uses at the moment.
+    current: watch::Receiver<String>,
     queue: Arc<PeerQueue>,
     /// Notifies the sender that the peer has contacted this node.
     contacted: Arc<Notify>,
@@ -95,10 +97,17 @@ impl Peers {
         *connections = Arc::new(next);
     }
 
+    /// The address at which this node is connected to `peer`, or tries to connect.
+    #[must_use]
+    pub fn address(&self, peer: NodeId) -> Option<String> {
+        Some(self.lock().get(&peer)?.current.borrow().clone())
+    }
+
     fn open(&self, peer: NodeId, addresses: &[String]) -> Arc<Connection> {
         let (running, mut stopped) = watch::channel(());
         let sender = Sender::new(&self.env, &self.own, peer, addresses, &self.gate, &self.hybrid);
         let (queue, contacted) = (Arc::clone(&sender.queue), Arc::clone(&sender.contacted));
+        let current = sender.current.subscribe();
         let task = async move {
             tokio::select! {
                 biased;
@@ -109,6 +118,7 @@ impl Peers {
         self.env.spawn.spawn("peer", Box::pin(task));
         Arc::new(Connection {
             addresses: addresses.to_vec(),
+            current,
             queue,
             contacted,
             _running: running,
@@ -179,6 +189,7 @@ struct Sender {
     earlier: Vec<PastLife>,
     /// The possible addresses of the peer, the current one first.
     addresses: VecDeque<String>,
+    current: watch::Sender<String>,
     queue: Arc<PeerQueue>,
     contacted: Arc<Notify>,
     gate: Gate,
@@ -224,6 +235,7 @@ impl Sender {
             header,
             earlier: own.earlier.clone(),
             addresses: addresses.iter().cloned().collect(),
+            current: watch::Sender::new(addresses[0].clone()),
             queue: Arc::default(),
             contacted: Arc::default(),
             gate: gate.clone(),
@@ -253,6 +265,7 @@ impl Sender {
             // would accept this node.
             if !self.is_stable && self.shared_since.is_none() {
                 self.addresses.rotate_left(1);
+                self.current.send_replace(self.address().to_owned());
             }
             let pause = self.rng.random_range(self.backoff / 2..=self.backoff);
             self.backoff = (self.backoff * 2).min(BACKOFF_MAX);

@@ -121,15 +121,10 @@ impl NodeRoster {
         self.peers.set(&addresses);
     }
 
-    /// The most likely address of another node.
+    /// As [`Peers::address`].
     #[must_use]
     pub fn peer_address(&self, node: NodeId) -> Option<String> {
-        let state = self.lock();
-        let reported = state.reported.get(&node).map(|said| said.peer_address.clone());
-        reported.or_else(|| {
-            let mut addresses = state.addresses(&self.configured, &self.others).remove(&node)?;
-            (!addresses.is_empty()).then(|| addresses.remove(0))
-        })
+        self.peers.address(node)
     }
 
     /// All members of all partitions with their addresses, including this node.

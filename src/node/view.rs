@@ -18,7 +18,7 @@ impl NodeHandle {
         self.0.config.node_id
     }
 
-    /// The address at which this node connects to `peer` first; `None` if it is not known.
+    /// The address at which this node connects to `peer`; `None` if it is not known.
     #[must_use]
     pub fn peer_address(&self, peer: NodeId) -> Option<String> {
         self.0.roster.peer_address(peer)

@@ -12,8 +12,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use rustix::net::sockopt;
 use rustix::process::{Resource, getrlimit};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::transport::server::Connected;
@@ -27,6 +29,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// The length of the HTTP/2 connection preface. A request of HTTP/1.1 is longer.
 const PREFACE_BYTES: usize = 24;
+/// An idle connection of HTTP/1.1 gets TCP probes at this interval, and is closed after that many without a reply.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+const PROBES_MAX: u32 = 3;
 
 /// The limit of open file descriptors of this process.
 pub fn descriptors_max() -> usize {
@@ -138,6 +143,8 @@ pub struct Connection {
     introduction: Introduction,
     /// `None` after the connection has started.
     start: Option<Start>,
+    /// Whether it speaks HTTP/1.1, which has no pings, deadlines or cancellations. `None` before the first bytes.
+    is_http1: Option<bool>,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -163,9 +170,34 @@ impl Connection {
                 needs_introduction: bounds.is_for_peers,
                 deadline,
             }),
+            is_http1: None,
             _slot: slot,
         }
     }
+
+    /// Whether these bytes, which were just read, come from a client of HTTP/1.1 that has closed the connection since.
+    /// It may have repeated its request at another node while this one hung, and the old request must not follow that.
+    fn is_abandoned(&mut self, bytes: &[u8]) -> bool {
+        if bytes.is_empty() {
+            return false;
+        }
+        if self.is_http1.is_none() {
+            let is_http1 = *self.is_http1.insert(!bytes.starts_with(b"PRI"));
+            // Without the probes, a waiter whose machine has died would stay in its line.
+            if is_http1 && let Err(error) = probe_when_idle(&self.stream) {
+                tracing::debug!(%error, "cannot turn on TCP keep-alive");
+            }
+        }
+        let ready = || self.stream.ready(Interest::READABLE).now_or_never();
+        self.is_http1 == Some(true) && matches!(ready(), Some(Ok(ready)) if ready.is_read_closed())
+    }
+}
+
+fn probe_when_idle(stream: &TcpStream) -> rustix::io::Result<()> {
+    sockopt::set_tcp_keepidle(stream, PROBE_INTERVAL)?;
+    sockopt::set_tcp_keepintvl(stream, PROBE_INTERVAL)?;
+    sockopt::set_tcp_keepcnt(stream, PROBES_MAX)?;
+    sockopt::set_socket_keepalive(stream, true)
 }
 
 impl Connected for Connection {
@@ -185,6 +217,10 @@ impl AsyncRead for Connection {
         let this = &mut *self;
         let before = buffer.filled().len();
         let read = Pin::new(&mut this.stream).poll_read(context, buffer);
+        if this.is_abandoned(&buffer.filled()[before..]) {
+            buffer.set_filled(before);
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
         let Some(start) = &mut this.start else {
             return read;
         };

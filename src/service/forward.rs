@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
 use super::{LockHandle, keep_alive};
 use crate::admin::{AdminReply, AdminRequest};
@@ -27,7 +27,6 @@ use crate::limits;
 use crate::lock::{Command, Outcome, Request};
 use crate::node::NodeHandle;
 use crate::types::{ClusterId, NodeId, PartitionId};
-use crate::wire::timeout_for_wait;
 use claims::Claims;
 
 /// The timeout of a request whose client has none, and the longest time for which a watch waits. So the leader soon
@@ -53,7 +52,11 @@ struct Inner {
     clock: Arc<dyn Clock>,
     spawn: Arc<dyn Spawn>,
     claims: Mutex<Claims>,
-    slots: Semaphore,
+    /// Requests that wait for locks or events have limits of their own. Otherwise they could block the requests that
+    /// renew and free the locks.
+    in_flight: Semaphore,
+    waiting: Semaphore,
+    watching: Semaphore,
 }
 
 impl Forwarder {
@@ -66,7 +69,9 @@ impl Forwarder {
             clock,
             spawn,
             claims: Mutex::default(),
-            slots: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
+            in_flight: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
+            waiting: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
+            watching: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
         }))
     }
 
@@ -77,17 +82,14 @@ impl Forwarder {
     }
 
     /// Executes a request at the leader of its partition, which may be this node. `timeout` is as for
-    /// [`LockHandle::submit`]; the result comes at most a third later.
+    /// [`LockHandle::submit`]; the result comes at most a quarter later.
     ///
     /// If the future of a request that waits for a lock is dropped before the timeout, the request leaves the line.
     ///
     /// # Errors
     /// [`RequestError::NotLeader`] if no leader was reached in time, or the error of the leader.
     pub async fn request(&self, request: Request, timeout: Duration) -> Result<Outcome, RequestError> {
-        let _slot = self.0.slots.try_acquire().map_err(|_| Overloaded {
-            what: "the number of requests that this node may forward",
-            limit: limits::FORWARDED_REQUESTS_MAX,
-        })?;
+        let _slot = self.admit(&request)?;
         let is_capped = timeout == Duration::MAX || matches!(request, Request::Watch(_));
         let timeout = if is_capped {
             timeout.min(TIMEOUT_DEFAULT)
@@ -116,6 +118,18 @@ impl Forwarder {
             }
             request => self.at_leader(&request, deadline).await,
         }
+    }
+
+    fn admit(&self, request: &Request) -> Result<SemaphorePermit<'_>, Overloaded> {
+        let (slots, what) = match request {
+            Request::Command(Command::Lock(wanted)) if wanted.waits => {
+                (&self.0.waiting, "the number of waiters at this node")
+            }
+            Request::Watch(_) => (&self.0.watching, "the number of watched partitions at this node"),
+            _ => (&self.0.in_flight, "the number of requests at this node"),
+        };
+        let limit = limits::FORWARDED_REQUESTS_MAX;
+        slots.try_acquire().map_err(|_| Overloaded { what, limit })
     }
 
     /// Renews the holds of one partition. It has half of the time, so that a partition without a leader does not delay
@@ -157,7 +171,9 @@ impl Forwarder {
         request: &Request,
         timeout: Duration,
     ) -> Result<Outcome, RequestError> {
-        let (partition, patience) = (request.partition(self.node().partitions()), timeout_for_wait(timeout));
+        let partition = request.partition(self.node().partitions());
+        // Clients wait a third longer than the timeout, and an error must reach them before that.
+        let patience = timeout.saturating_add(timeout / 4);
         if leader == self.node().id() {
             return tokio::select! {
                 biased;

@@ -166,7 +166,9 @@ impl StateMachine for LockMachine {
             return Err(Full::Node(self.limits.bytes_max as u64));
         }
         let mut growth = Growth::from(bytes);
-        if let (Some(owners), Command::Lock(wanted)) = (&self.limits.owners, &command) {
+        if let (Some(owners), Command::Lock(wanted)) = (&self.limits.owners, &command)
+            && wanted.owner.session().is_none()
+        {
             growth.reserved.push(Box::new(owners.reserve(&wanted.owner)?));
         }
         Ok(growth)

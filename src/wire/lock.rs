@@ -11,8 +11,8 @@ use super::writer::{self, Value};
 use super::{DecodeError, pb};
 use crate::lock::{Acquire, Command, HoldId, ListRange, Query, Succession};
 use crate::types::{
-    AcquisitionId, FencingToken, Info, InvalidInput, Owner, PartitionId, Permits, Resource, check_lock_delay,
-    check_permits, check_prefix, check_ttl,
+    AcquisitionId, FencingToken, Info, InvalidInput, Owner, PartitionId, Permits, Resource, SESSION_PREFIX,
+    check_lock_delay, check_permits, check_prefix, check_ttl,
 };
 
 const TRY_LOCK: u64 = pb::CommandKind::TryLock as u64;
@@ -167,6 +167,8 @@ pub fn may_affect(command: &[u8], name: &str, owner: &Owner) -> bool {
     match parts() {
         Some((KEEP_ALIVE, ..)) => false,
         Some((TRY_LOCK | LOCK, other, by)) => other == Some(name.as_bytes()) && by == Some(owner.as_bytes()),
+        // The end of a session frees other locks.
+        Some((UNLOCK | FORCE_RELEASE, Some(other), _)) if other.starts_with(SESSION_PREFIX.as_bytes()) => true,
         Some((EXTEND | UNLOCK | FORCE_RELEASE | LEAVE | SET_INFO, other, _)) => other == Some(name.as_bytes()),
         _ => true,
     }

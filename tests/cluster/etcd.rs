@@ -185,6 +185,7 @@ async fn a_keep_alive_fails_if_one_session_has_ended() {
     let session = ".session/1/lease/0000000000000004";
     let (_, token, _) = holder(&own, &name(session)).await.unwrap();
     own.force_release(session, token).await.unwrap();
+    assert_eq!(client.lease_time_to_live(4, None).await.unwrap().ttl(), 0);
     assert!(matches!(
         client.lease_keep_alive(4).await,
         Err(Error::LeaseKeepAliveError(_))

@@ -55,10 +55,6 @@ fn submit((forwarder, spawn): (&Forwarder, &dyn Spawn), port: &Port, from: Socke
         return;
     };
     let (handle, forward) = (forwarder.own(), request.forward);
-    assert!(
-        !forward || from.port() != FORWARD_PORT,
-        "a forwarded request is never forwarded again"
-    );
     let (timeout, accepted) = (
         timeout_of(&request),
         handle.check_cluster(ClusterId(request.cluster_id)),
@@ -72,7 +68,14 @@ fn submit((forwarder, spawn): (&Forwarder, &dyn Spawn), port: &Port, from: Socke
     match accepted.and_then(|()| checked.map_err(RequestError::from)) {
         Ok(request) if forward && handle.node().cluster().is_some() => {
             let forwarder = forwarder.clone();
-            let forwarded = async move { reply(forwarder.request(request, timeout).await) };
+            let forwarded = async move {
+                assert_ne!(
+                    from.port(),
+                    FORWARD_PORT,
+                    "a forwarded request is never forwarded again"
+                );
+                reply(forwarder.request(request, timeout).await);
+            };
             spawn.spawn("forwarded request", Box::pin(forwarded));
         }
         Ok(request) => handle.submit(request, timeout, Box::new(reply)),

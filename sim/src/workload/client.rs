@@ -16,6 +16,9 @@ use super::load::Mix;
 use super::{Common, acts};
 use crate::fenced::Attempt;
 
+/// Clients from this number on check their results themselves. Their attempts are not in the history.
+pub const UNRECORDED: u64 = 4_000;
+
 /// Maximum time between the crash of a client and the start of its replacement.
 const REPLACE_MS_MAX: u64 = 500;
 /// Maximum latency of a write to the resource.
@@ -84,7 +87,7 @@ impl Actor {
             true => machine.caller,
             false => super::forwarding::caller_of(&common, number, machine.caller),
         };
-        if number < super::lease_holder::FIRST {
+        if number < UNRECORDED {
             caller = common.recorder.recording(number, caller);
         }
         let env = ClientEnv {

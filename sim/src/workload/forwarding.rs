@@ -8,21 +8,26 @@ use std::time::Duration;
 
 use kapu::admin::AdminCaller;
 use kapu::client::{CallOptions, Caller};
-use kapu::clock::BoxFuture;
+use kapu::clock::{BoxFuture, millis};
 use kapu::error::{CallError, RequestError};
 use kapu::lock::{ListRange, Outcome, Query, Request};
 use kapu::status::NodeStatus;
-use kapu::types::PartitionId;
+use kapu::types::{PartitionId, Resource};
 use rand::RngExt;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
+use super::client::{Actor, UNRECORDED};
 use super::recorder::HistoryRecorder;
-use super::{Common, Workload};
+use super::{Common, Workload, acts};
 
 /// The requests that each node gets while the leader changes, and the pause between them.
 const REQUESTS: u32 = 10;
 const PAUSE: Duration = Duration::from_millis(2);
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// The number of the client that checks refusals. Its attempts last long enough for an election.
+const PROBER: u64 = UNRECORDED;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_PAUSE: Duration = Duration::from_millis(10);
 
 /// The caller of a client, which may let the nodes forward its requests.
 pub fn caller_of(common: &Common, client: u64, caller: Arc<dyn Caller>) -> Arc<dyn Caller> {
@@ -63,6 +68,32 @@ impl Caller for Forwarding {
             });
             result
         })
+    }
+}
+
+/// Sends single forwarded attempts, each for a new lock, and checks that a refused one has had no effect. Other clients
+/// repeat a refused request, which hides the effect of the first attempt.
+pub async fn check_refusals(common: Arc<Common>, stopped: watch::Receiver<bool>) {
+    let mut actor = Actor::numbered(Arc::clone(&common), PROBER, stopped);
+    let (endpoints, cluster, forward) = (&common.setting.endpoints, common.setting.cluster, true);
+    let mut at = 0;
+    while !actor.is_stopped() {
+        let owner = actor.client.new_owner();
+        let resource = Resource::new(&format!("forwarded-{owner}")).expect("it is short");
+        let request = acts::try_lock(&resource, &owner, 2 * millis(PROBE_TIMEOUT));
+        let options = CallOptions { cluster, forward };
+        let result = actor.caller.call(&endpoints[at], options, request, PROBE_TIMEOUT).await;
+        if result.as_ref().is_err_and(CallError::is_definite) {
+            let holder = actor.client.holder(resource.as_str()).await;
+            assert!(!matches!(holder, Ok(Some(_))), "{resource} is held after {result:?}");
+        } else {
+            // Without a reply, the lock ends with its lease.
+            let _ = actor.client.request(acts::unlock(&resource, &owner)).await;
+        }
+        if result.is_err() {
+            at = actor.rng.random_range(0..endpoints.len());
+        }
+        actor.rest(PROBE_PAUSE).await;
     }
 }
 

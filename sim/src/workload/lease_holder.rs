@@ -14,10 +14,10 @@ use rand::RngExt;
 use tokio::sync::watch;
 
 use super::Common;
-use super::client::Actor;
+use super::client::{Actor, UNRECORDED};
 
-/// The number of the first lease holder. All other clients have lower numbers.
-pub const FIRST: u64 = 4_000;
+/// The number of the first lease holder.
+const FIRST: u64 = UNRECORDED + 1;
 const NAMES: u64 = 8;
 /// How many locks a lease tries to take.
 const LOCKS: usize = 3;
@@ -73,8 +73,17 @@ async fn use_lease(actor: &mut Actor, proxy: &Proxy) {
         actor
             .pass(Duration::from_millis(end_ms.saturating_sub(now_ms(actor))))
             .await;
-    } else if proxy.revoke(id).await.is_err() {
-        return;
+    } else {
+        // A lock that is granted during the revocation must end, too.
+        let (name, delay) = steps[0];
+        let revoke = async {
+            actor.pass(delay).await;
+            proxy.revoke(id).await
+        };
+        let (hold, Ok(_)) = tokio::join!(lease.lock(NAMES + name), revoke) else {
+            return;
+        };
+        holds.extend(hold);
     }
     for hold in &holds {
         lease.check(hold, is_held).await;

@@ -154,6 +154,10 @@ impl Workload {
             let holds = lease_holder::run(Arc::clone(&common), number, stopped.clone());
             common.setting.spawn.spawn("lease holder", Box::pin(holds));
         }
+        if common.setting.load.forwarding_percent > 0 {
+            let checks = forwarding::check_refusals(Arc::clone(&common), stopped);
+            common.setting.spawn.spawn("refusals", Box::pin(checks));
+        }
         Self { common, stop }
     }
 

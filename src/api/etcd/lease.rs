@@ -89,7 +89,7 @@ impl pb::lease_server::Lease for Etcd {
     ) -> Reply<pb::LeaseTimeToLiveResponse> {
         let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let (proxy, lease) = (&self.0.proxy, LeaseId(id.cast_unsigned()));
-        let found = proxy.lease(lease).await.map_err(status_of)?;
+        let found = proxy.time_to_live(lease).await.map_err(status_of)?;
         let holds = match found.filter(|_| keys) {
             Some(found) => proxy
                 .holds(lease, &found, ETCD_LIST_ITEMS_MAX)

@@ -78,11 +78,12 @@ pub async fn lock(State(entrance): Node, Json(body): Json<Lock>) -> Result<Respo
     let try_lock = || entrance.request(wanted.clone().into(), TIMEOUT_DEFAULT);
     let (start, mut waited_ms) = (SystemClock.now(), 0);
     let mut answered = try_lock().await?;
-    if body.wait_ms > 0 && matches!(answered.outcome, Outcome::Busy(_) | Outcome::Paused { .. }) {
+    // A very short lease may end between the turn and the next request.
+    while waited_ms < body.wait_ms && matches!(answered.outcome, Outcome::Busy(_) | Outcome::Paused { .. }) {
         // From here on, the owner may get the lock although a request fails.
         let turn = entrance
             .proxy
-            .wait_for_turn(&wanted, Duration::from_millis(body.wait_ms));
+            .wait_for_turn(&wanted, Duration::from_millis(body.wait_ms - waited_ms));
         entrance.until_stopped(turn).await.map_err(|error| match error {
             ClientError::Full(_) => error.into(),
             error => Problem::new(Kind::Unknown, error),

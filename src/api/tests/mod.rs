@@ -66,6 +66,10 @@ impl Backend for Double {
         self.has_map.load(Ordering::Relaxed).then_some(ClusterId(5))
     }
 
+    fn partitions(&self) -> u32 {
+        1
+    }
+
     fn status(&self) -> NodeStatus {
         status()
     }

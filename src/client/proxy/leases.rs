@@ -5,9 +5,9 @@
 //!
 //! | lock | partition | owner | information |
 //! |---|---|---|---|
-//! | `.session/2/lease/ID` | 2, the home | `lease ID` | the ttl in milliseconds |
+//! | `.session/2/lease/ID` | 2, the home | `lease ID in 2` | the ttl in milliseconds, at last followed by ` closing` |
 //! | `.session/2/lease/ID/5` | 2 | `.session/2/lease/ID` | the token of the session in 5, later followed by ` ready` |
-//! | `.session/5/lease/ID` | 5 | `lease ID` | |
+//! | `.session/5/lease/ID` | 5 | `lease ID in 5` | |
 //! | `orders/42` | 5 | `.session/5/lease/ID` | |
 //!
 //! **A lock lasts at least as long as the last successful keep-alive of its lease has promised.** A keep-alive first
@@ -28,6 +28,8 @@ use crate::types::{AcquisitionId, FencingToken, Info, Owner, PartitionId, Resour
 
 /// The end of the information of a link whose session may take locks.
 const READY: &str = " ready";
+/// The end of the information of a home session that gets no more ready links, because it is being revoked.
+const CLOSING: &str = " closing";
 
 /// Identifies a lease. Its home partition is this number modulo the number of partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,9 +54,9 @@ impl LeaseId {
         Resource::new(&format!("{}{self}", sessions_prefix(partition))).expect("the name is short")
     }
 
-    /// The owner of its sessions.
-    fn session_owner(self) -> Owner {
-        Owner::new(format!("lease {self}").as_bytes()).expect("the name is short")
+    /// The owner of its session in a partition. Each has another one, because an owner may have a limit of locks.
+    fn session_owner(self, partition: PartitionId) -> Owner {
+        Owner::new(format!("lease {self} in {partition}").as_bytes()).expect("the name is short")
     }
 
     /// The owner of its locks in a partition.
@@ -75,6 +77,7 @@ pub struct Lease {
     /// The time that is left.
     pub expires_in_ms: u64,
     home: Session,
+    is_closing: bool,
 }
 
 /// One session of a lease. The token distinguishes it from earlier ones with the same name.
@@ -109,19 +112,42 @@ impl Proxy {
 
     fn home_request(&self, id: LeaseId, ttl_ms: u64) -> Result<Request, ClientError> {
         let (session, acquisition) = (id.session(self.home(id)), self.client.new_acquisition());
-        let wanted = Acquire::new(session, id.session_owner(), check_ttl(ttl_ms)?, acquisition);
+        let wanted = Acquire::new(
+            session,
+            id.session_owner(self.home(id)),
+            check_ttl(ttl_ms)?,
+            acquisition,
+        );
         let info = Info::new(&ttl_ms.to_string())?;
         Ok(Acquire { info, ..wanted }.into())
     }
 
-    /// The lease with this id, if it exists.
-    pub async fn lease(&self, id: LeaseId) -> Result<Option<Lease>, ClientError> {
+    /// The lease with this id, if it exists. After a keep-alive that has failed, its sessions have different times
+    /// left. The shortest one counts.
+    pub async fn time_to_live(&self, id: LeaseId) -> Result<Option<Lease>, ClientError> {
+        let Some(mut lease) = self.lease(id).await? else {
+            return Ok(None);
+        };
+        let Some(others) = self.linked(id, lease.home).await? else {
+            return Ok(None);
+        };
+        for other in others {
+            let holder = self.client.holder(id.session(other.partition).as_str()).await?;
+            let holder = holder.filter(|holder| holder.fencing_token == other.token);
+            lease.expires_in_ms = holder.map_or(0, |holder| holder.expires_in_ms.min(lease.expires_in_ms));
+        }
+        Ok(Some(lease))
+    }
+
+    /// The lease as its home session describes it.
+    async fn lease(&self, id: LeaseId) -> Result<Option<Lease>, ClientError> {
         let partition = self.home(id);
         let holder = self.client.holder(id.session(partition).as_str()).await?;
         Ok(holder.and_then(|holder| {
             Some(Lease {
                 // Any client can take a lock with this name, and write anything here.
-                ttl_ms: check_ttl(holder.info.as_str().parse().ok()?).ok()?,
+                ttl_ms: check_ttl(holder.info.as_str().trim_end_matches(CLOSING).parse().ok()?).ok()?,
+                is_closing: holder.info.as_str().ends_with(CLOSING),
                 expires_in_ms: holder.expires_in_ms,
                 home: Session {
                     partition,
@@ -133,7 +159,7 @@ impl Proxy {
 
     /// Renews a lease with all its locks, and returns its ttl in milliseconds. `None` if it has ended.
     pub async fn keep_alive(&self, id: LeaseId) -> Result<Option<u64>, ClientError> {
-        let Some(Lease { ttl_ms, home, .. }) = self.lease(id).await? else {
+        let Some(lease @ Lease { ttl_ms, home, .. }) = self.lease(id).await? else {
             return Ok(None);
         };
         if !self.renew(id, home, ttl_ms).await? {
@@ -143,8 +169,8 @@ impl Proxy {
             return Ok(None);
         };
         let renewed = try_join_all(others.iter().map(|other| self.renew(id, *other, ttl_ms))).await?;
-        if renewed.contains(&false) {
-            self.close_all(id, home, &others).await?;
+        if lease.is_closing || renewed.contains(&false) {
+            self.close_all(id, &lease).await?;
             return Ok(None);
         }
         Ok(Some(ttl_ms))
@@ -152,11 +178,10 @@ impl Proxy {
 
     /// Ends a lease with all its locks. Returns false if it does not exist.
     pub async fn revoke(&self, id: LeaseId) -> Result<bool, ClientError> {
-        let Some(Lease { home, .. }) = self.lease(id).await? else {
+        let Some(lease) = self.lease(id).await? else {
             return Ok(false);
         };
-        let others = self.linked(id, home).await?.unwrap_or_default();
-        self.close_all(id, home, &others).await?;
+        self.close_all(id, &lease).await?;
         Ok(true)
     }
 
@@ -258,6 +283,12 @@ impl Proxy {
         let Some((link_token, left_ms)) = granted(&self.command(Command::Lock(wanted)).await?)? else {
             return Ok(false);
         };
+        // A revocation may have read the links before this one was added.
+        let is_open = |now: Lease| now.home.token == lease.home.token && !now.is_closing;
+        if !self.lease(id).await?.is_some_and(is_open) {
+            self.close(id, session).await?;
+            return Ok(false);
+        }
         // If the link names an earlier session, that one has ended, and the lease with it.
         let known = self.client.holder(link.as_str()).await?;
         let is_linked = known.and_then(|link| linked_token(&link.info)) == Some(session.token);
@@ -271,7 +302,7 @@ impl Proxy {
     /// Creates the session of a lease in another partition than its home, or returns the one that exists.
     async fn create(&self, id: LeaseId, lease: &Lease, partition: PartitionId) -> Result<Session, ClientError> {
         let (ttl_ms, acquisition) = (valid_ttl(lease.expires_in_ms), AcquisitionId(lease.home.token.0));
-        let wanted = Acquire::new(id.session(partition), id.session_owner(), ttl_ms, acquisition);
+        let wanted = Acquire::new(id.session(partition), id.session_owner(partition), ttl_ms, acquisition);
         match granted(&self.command(Command::Lock(wanted)).await?)? {
             Some((token, _)) => Ok(Session { partition, token }),
             None => Err(not_now(format!(
@@ -309,7 +340,7 @@ impl Proxy {
     async fn renew(&self, id: LeaseId, session: Session, ttl_ms: u64) -> Result<bool, ClientError> {
         let extend = Command::Extend {
             resource: id.session(session.partition),
-            owner: id.session_owner(),
+            owner: id.session_owner(session.partition),
             ttl_ms: valid_ttl(ttl_ms),
             hold: HoldId::Token(session.token),
             is_final: false,
@@ -318,7 +349,17 @@ impl Proxy {
     }
 
     /// Closes the home session last, so that a retry still finds the others.
-    async fn close_all(&self, id: LeaseId, home: Session, others: &[Session]) -> Result<(), ClientError> {
+    async fn close_all(&self, id: LeaseId, &Lease { ttl_ms, home, .. }: &Lease) -> Result<(), ClientError> {
+        if self.partitions > 1 {
+            let mark = Command::SetInfo {
+                resource: id.session(home.partition),
+                owner: id.session_owner(home.partition),
+                fencing_token: home.token,
+                info: Info::new(&format!("{ttl_ms}{CLOSING}"))?,
+            };
+            self.command(mark).await?;
+        }
+        let others = self.linked(id, home).await?.unwrap_or_default();
         try_join_all(others.iter().map(|other| self.close(id, *other))).await?;
         self.close(id, home).await
     }
@@ -326,7 +367,7 @@ impl Proxy {
     async fn close(&self, id: LeaseId, session: Session) -> Result<(), ClientError> {
         let (resource, owner, hold) = (
             id.session(session.partition),
-            id.session_owner(),
+            id.session_owner(session.partition),
             HoldId::Token(session.token),
         );
         self.command(Command::Unlock { resource, owner, hold }).await.map(drop)

@@ -248,9 +248,10 @@ async fn a_full_session_takes_no_new_locks() {
     use crate::limits::SESSION_LOCKS_MAX;
     let (node, locks) = super::start_one_of(1, FencingToken(1)).await;
     locks.node().wait_for_leader(P).await.unwrap();
-    let take = |name: &str, owner: &str| {
+    let mut acquisitions = (1..).map(AcquisitionId);
+    let mut take = |name: &str, owner: &str| {
         let (name, owner) = (Resource::new(name).unwrap(), Owner::new(owner.as_bytes()).unwrap());
-        locks.request(Acquire::new(name, owner, 600_000, AcquisitionId(1)).into())
+        locks.request(Acquire::new(name, owner, 600_000, acquisitions.next().unwrap()).into())
     };
     let session = ".session/0/s";
     take(session, "alice").await.unwrap();
@@ -261,6 +262,15 @@ async fn a_full_session_takes_no_new_locks() {
         Err(Full::Session(SESSION_LOCKS_MAX as u64).into())
     );
     assert!(is_locked(&take("0", session).await) && is_locked(&take("new", "alice").await));
+    // A request sees the end of the session, also if it is sent before the reply.
+    let close = Command::Unlock {
+        resource: Resource::new(session).unwrap(),
+        owner: Owner::new(b"alice").unwrap(),
+        hold: HoldId::Any,
+    };
+    assert!(is_locked(
+        &tokio::join!(locks.request(Request::Command(close)), take("0", "bobby")).1
+    ));
     node.stop().await;
 }
 

@@ -274,3 +274,37 @@ async fn a_node_that_does_not_lead_or_has_stopped_says_so() {
     assert_eq!(locks.request(try_lock("a")).await, Err(RequestError::Stopping));
     assert_eq!(locks.request(get()).await, Err(RequestError::Stopping));
 }
+
+/// Symptom: idle watchers used up the limit of a node, which then refused to extend and to unlock.
+#[tokio::test]
+async fn watchers_at_their_limit_do_not_block_other_requests() {
+    use futures_util::FutureExt;
+    let (node, locks) = start_one_of(1, FencingToken(1)).await;
+    locks.node().wait_for_leader(PartitionId(0)).await.unwrap();
+    let (clock, spawn) = (Arc::new(SystemClock), Arc::new(crate::env::TokioSpawn));
+    let peers = Arc::new(crate::client::GrpcCaller::between_nodes(clock.clone(), spawn.clone()));
+    let forwarder = Forwarder::new(locks, peers, clock, spawn);
+    let watch = Request::Watch(WatchRequest {
+        partition: PartitionId(0),
+        prefix: String::new(),
+        after: None,
+    });
+    let mut watchers = Vec::new();
+    for _ in 0..crate::limits::FORWARDED_REQUESTS_MAX {
+        let mut watcher = Box::pin(forwarder.request(watch.clone(), Duration::MAX));
+        assert_eq!((&mut watcher).now_or_never(), None);
+        watchers.push(watcher);
+        if watchers.len() % 1000 == 0 {
+            forwarder.request(get(), Duration::MAX).await.unwrap();
+        }
+    }
+    assert!(matches!(
+        forwarder.request(watch, Duration::MAX).await,
+        Err(RequestError::Overloaded(_))
+    ));
+    assert_eq!(
+        forwarder.request(unlock("a"), Duration::MAX).await,
+        Ok(Outcome::LockDoesNotExist)
+    );
+    node.stop().await;
+}

@@ -11,7 +11,7 @@ mod faulty;
 
 use super::client::{Actor, After};
 use super::load::Act;
-pub use correct::try_lock;
+pub use correct::{try_lock, unlock};
 
 /// Does one act with the lock `name`.
 pub async fn perform(actor: &mut Actor, act: Act, name: &str) -> After {
