@@ -224,7 +224,7 @@ pub const PIPELINE_WAITERS_MAX: usize = 16 * 1024;
 /// The maximum number of forced releases that a client has not read in one pipeline. It is not told of further ones.
 pub const PIPELINE_NOTICES_MAX: usize = 256;
 /// The maximum number of requests in progress that a node may forward: all except those in pipelines without `forward`.
-/// As many more may wait for locks, and as many for events. Above it, they are refused as overloaded.
+/// It applies separately to waiters, watches and other requests. Above it, they are refused as overloaded.
 pub const FORWARDED_REQUESTS_MAX: usize = 64 * 1024;
 /// The maximum number of places in lines that a node keeps for clients of REST and etcd, including those that it has
 /// yet to give up. Above it, requests that wait are refused as overloaded. All of them fit into the pipeline to a
@@ -293,7 +293,10 @@ pub const DESCRIPTORS_RESERVED: usize = 2 * PEER_CONNECTIONS_MAX;
 /// The maximum time in which a new connection must start HTTP, in milliseconds. After that it is closed.
 pub const CONNECTION_START_MS: u64 = 5000;
 /// The maximum number of open streams and unary calls of one client connection. Above it they wait at the client.
-pub const CONNECTION_STREAMS_MAX: u32 = 1024;
+pub const CONNECTION_STREAMS_MAX: u32 = 4 * 1024;
+/// The maximum number of etcd's calls that wait on one connection: `Lock`, `Campaign` and `Observe`. Above it they are
+/// refused, so that the calls which renew and free the locks still get a stream.
+pub const CONNECTION_WAITERS_MAX: usize = CONNECTION_STREAMS_MAX as usize / 4 * 3;
 /// The maximum size of a client's request, in bytes.
 pub const REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// The maximum size of the reply to a request, in bytes. A client refuses greater ones.

@@ -21,7 +21,7 @@ pub trait Backend: Send + Sync + 'static {
     /// `reply` is called exactly once, on any thread, possibly before this returns.
     fn submit(&self, request: Request, timeout: Duration, reply: OutcomeCallback);
     /// Executes a request at its leader. By default, only if that is this node.
-    fn forward(&self, request: Request, timeout: Duration) -> BoxFuture<'_, Result<Outcome, RequestError>> {
+    fn request(&self, request: Request, timeout: Duration) -> BoxFuture<'_, Result<Outcome, RequestError>> {
         let (sender, result) = oneshot::channel();
         self.submit(request, timeout, Box::new(|result| drop(sender.send(result))));
         Box::pin(async { result.await.unwrap_or(Err(DROPPED)) })
@@ -73,8 +73,8 @@ impl Backend for Forwarder {
         self.own().submit(request, timeout, reply);
     }
 
-    fn forward(&self, request: Request, timeout: Duration) -> BoxFuture<'_, Result<Outcome, RequestError>> {
-        Box::pin(self.request(request, timeout))
+    fn request(&self, request: Request, timeout: Duration) -> BoxFuture<'_, Result<Outcome, RequestError>> {
+        Box::pin(Self::request(self, request, timeout))
     }
 
     fn leader_address(&self, partition: PartitionId) -> Option<String> {

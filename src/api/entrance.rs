@@ -1,6 +1,5 @@
 //! The place where the requests of all protocols enter the node.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use crate::admin::AdminCaller;
 use crate::client::proxy::Proxy;
 use crate::client::{CallOptions, Caller, Client, ClientEnv, ClientError};
 use crate::clock::{BoxFuture, SystemClock};
+use crate::config::CLIENT_ADDRESS_DEFAULT;
 use crate::error::{CallError, NotLeader, RequestError};
 use crate::lock::{Command, ForcedRelease, Outcome, Request};
 use crate::service::OutcomeCallback;
@@ -36,7 +36,6 @@ pub type Replies<T> = BoxStream<'static, Result<T, Status>>;
 #[derive(Clone)]
 pub struct Entrance {
     pub backend: Arc<dyn Backend>,
-    pub proxy: Proxy,
     pub pipelines: Arc<Pipelines>,
     pub port: Port,
     pub node: NodeId,
@@ -53,36 +52,35 @@ pub struct Answered {
 }
 
 impl Entrance {
-    /// The entrance of the port for clients at `address`.
-    pub fn new(
-        backend: Arc<dyn Backend>,
-        address: SocketAddr,
-        options: &Options,
-        running: watch::Receiver<()>,
-    ) -> Self {
-        let env = ClientEnv {
-            caller: Arc::new(OwnNode(Arc::clone(&backend))),
-            clock: Arc::new(SystemClock),
-            spawn: Arc::clone(&options.spawn),
-            seed: options.seed,
-        };
-        // Only errors show the endpoint.
-        let client = Client::new(env, [format!("this-node:{}", address.port())]).expect("it is a valid endpoint");
-        let (node, partitions) = (backend.status().node_id, backend.partitions());
+    /// The entrance of the port for clients.
+    pub fn new(backend: Arc<dyn Backend>, running: watch::Receiver<()>) -> Self {
         Self {
+            node: backend.status().node_id,
+            partitions: backend.partitions(),
             backend,
-            proxy: Proxy::new(client, partitions),
             pipelines: Arc::default(),
             port: Port::Clients,
-            node,
-            partitions,
             running,
         }
     }
 
+    /// Creates a proxy whose requests enter here.
+    pub fn proxy(self: &Arc<Self>, options: &Options) -> Proxy {
+        let env = ClientEnv {
+            caller: Arc::new(OwnNode(Arc::clone(self))),
+            clock: Arc::new(SystemClock),
+            spawn: Arc::clone(&options.spawn),
+            seed: options.seed,
+        };
+        // Only errors show the endpoint, and the node may advertise an address that is not a valid one.
+        let client = Client::new(env.clone(), [self.backend.status().client_address])
+            .or_else(|_| Client::new(env, [CLIENT_ADDRESS_DEFAULT]));
+        Proxy::new(client.expect("the default is a valid endpoint"), self.partitions)
+    }
+
     /// Checks the cluster of a request that may be forwarded. A node without a cluster refuses it, because the node may
     /// join another cluster before the request is executed.
-    pub fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {
+    pub fn require_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {
         if self.backend.cluster().is_none() {
             return Err(RequestError::NotLeader(NotLeader {
                 partition: PartitionId::default(),
@@ -106,10 +104,10 @@ impl Entrance {
         self.backend.submit(request, timeout, Box::new(notify));
     }
 
-    /// As [`Backend::forward`]. Notifies all clients of a forced release.
+    /// As [`Backend::request`]. Notifies all clients of a forced release.
     pub async fn request(&self, request: Request, timeout: Duration) -> Result<Answered, RequestError> {
         let (notice, partition) = (self.notice_of(&request), request.partition(self.partitions));
-        let result = self.backend.forward(request, timeout).await;
+        let result = self.backend.request(request, timeout).await;
         if let Some(release) = notice {
             self.pipelines.notify_if_gone(&release, &result);
         }
@@ -171,11 +169,11 @@ impl Entrance {
 }
 
 /// The transport of the client in [`Entrance::proxy`]. Its only endpoint is this node, which forwards the requests.
-struct OwnNode(Arc<dyn Backend>);
+struct OwnNode(Arc<Entrance>);
 
 impl AdminCaller for OwnNode {
     fn status(&self, _: &str, _: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
-        let mut status = self.0.status();
+        let mut status = self.0.backend.status();
         status.nodes.clear();
         Box::pin(async { Ok(status) })
     }
@@ -189,7 +187,7 @@ impl Caller for OwnNode {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Outcome, CallError>> {
-        let backend = Arc::clone(&self.0);
-        Box::pin(async move { Ok(backend.forward(request, timeout_for_node(timeout)).await?) })
+        let entrance = Arc::clone(&self.0);
+        Box::pin(async move { Ok(entrance.request(request, timeout_for_node(timeout)).await?.outcome) })
     }
 }

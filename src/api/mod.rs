@@ -4,7 +4,9 @@
 //!  grpc  kahuna  rest  etcd       decode a call, and encode its result
 //!    │      │     │ └────┴─▶ client::proxy      calls that need several requests
 //!    ▼      ▼     ▼                │
-//!    Entrance ──▶ Backend ◀────────┘            one `Request`, one `Outcome`
+//!        Entrance ◀────────────────┘            one `Request`, one `Outcome`
+//!           ▼
+//!        Backend                                this node, or the leader
 //! ```
 //!
 //! No protocol has rules for locks, or state besides its open calls. TLS and authentication do not exist yet.
@@ -20,12 +22,14 @@ mod rest;
 #[cfg(test)]
 mod tests;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::extract::Request;
+use axum::middleware::map_request;
 use axum::response::{IntoResponse, Response};
 use http::header::CONTENT_TYPE;
+use http::{StatusCode, Version};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic::Status;
@@ -59,10 +63,7 @@ pub struct Options {
 }
 
 /// The bound port for clients.
-pub struct Listener {
-    address: SocketAddr,
-    tcp: TcpListener,
-}
+pub struct Listener(TcpListener);
 
 impl Listener {
     /// Binds the port.
@@ -70,12 +71,7 @@ impl Listener {
     /// # Errors
     /// [`NetworkError::Listen`] if the address cannot be bound.
     pub async fn bind(address: &str) -> Result<Self, NetworkError> {
-        let tcp = server::bind(address).await?;
-        let address = tcp.local_addr().map_err(|error| NetworkError::Listen {
-            address: address.to_owned(),
-            reason: error.to_string(),
-        })?;
-        Ok(Self { address, tcp })
+        server::bind(address).await.map(Self)
     }
 
     /// Serves clients, and the requests that other nodes forward through `network`, until `stop` completes. After that,
@@ -84,9 +80,9 @@ impl Listener {
     pub async fn serve(self, node: LockHandle, network: GrpcNetwork, options: Options, stop: BoxFuture<'static, ()>) {
         let (clock, spawn) = (Arc::new(SystemClock), Arc::clone(&options.spawn));
         let peers = Arc::new(GrpcCaller::between_nodes(clock.clone(), Arc::clone(&spawn)));
-        let (forwarder, address) = (Forwarder::new(node.clone(), peers.clone(), clock, spawn), self.address);
+        let forwarder = Forwarder::new(node.clone(), peers.clone(), clock, spawn);
         let routes = |stopped| {
-            let entrance = Entrance::new(Arc::new(forwarder), address, &options, stopped);
+            let entrance = Entrance::new(Arc::new(forwarder), stopped);
             peers.on_forced_release(Arc::<Pipelines>::downgrade(&entrance.pipelines));
             let for_peers = Entrance {
                 backend: Arc::new(node),
@@ -108,24 +104,36 @@ impl Listener {
             .http2_keepalive_interval(Some(KEEP_ALIVE))
             .http2_keepalive_timeout(Some(KEEP_ALIVE));
         let bounds = Bounds::for_clients(limits::client_connections(server::descriptors_max()));
-        server::serve(builder, self.tcp, bounds, routes, stop).await;
+        server::serve(builder, self.0, bounds, routes, stop).await;
     }
 }
 
 /// Everything that the port for clients serves.
 fn routes(entrance: &Arc<Entrance>, options: &Options) -> Routes {
-    let http = rest::router(entrance).merge(kahuna::router()).merge(health::router());
+    let proxy = entrance.proxy(options);
+    let http = rest::router(entrance, proxy.clone())
+        .merge(kahuna::router())
+        .merge(health::router());
     let http = http
         .method_not_allowed_fallback(rest::wrong_method)
         .fallback(unknown_path);
-    let mut routes = Routes::from(http.with_state(Arc::clone(entrance)));
-    for add in [grpc::add, kahuna::add, etcd::add, health::add] {
+    let mut routes = etcd::add(Routes::from(axum::Router::new()), entrance, proxy);
+    for add in [grpc::add, kahuna::add, health::add] {
         routes = add(routes, entrance);
     }
     if options.reflection {
         routes = add_reflection(routes);
     }
-    routes.prepare()
+    let grpc = routes.into_axum_router().route_layer(map_request(require_http2));
+    Routes::from(http.with_state(Arc::clone(entrance)).merge(grpc)).prepare()
+}
+
+/// With HTTP/1.1, nothing would end a gRPC call whose body never arrives.
+async fn require_http2(request: Request) -> Result<Request, (StatusCode, &'static str)> {
+    match request.version() {
+        Version::HTTP_2 => Ok(request),
+        _ => Err((StatusCode::HTTP_VERSION_NOT_SUPPORTED, "gRPC needs HTTP/2\n")),
+    }
 }
 
 /// Tools use either of its two versions.

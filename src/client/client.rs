@@ -421,7 +421,7 @@ impl Client {
     fn after_failure(&self, retry: &mut Retry, request: &Request, route: &Route, error: CallError) -> Next {
         let (endpoint, redirected) = (
             &route.endpoint,
-            lock(&self.core.router).failed_on(request, route, &error),
+            lock(&self.core.router).record_failure(request, route, &error),
         );
         let now = self.now();
         let is_not_leader = matches!(error, CallError::Request(RequestError::NotLeader(_)));

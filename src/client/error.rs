@@ -50,6 +50,10 @@ pub enum ClientError {
         /// Why the last attempt failed.
         last: String,
     },
+    /// Definite: the request is not possible at the moment. Only a node gets this, when it acts for another client.
+    #[doc(hidden)]
+    #[error("{0}")]
+    NotNow(String),
     /// Definite: a limit is reached: for held locks, for the waiters of a lock, or for watchers.
     #[error(transparent)]
     Full(#[from] Full),

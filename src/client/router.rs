@@ -138,13 +138,19 @@ impl Router {
         }
         let is_forwarded = |leader: &Leader| leader.through.as_ref() == Some(endpoint);
         if !self.leader(request).is_some_and(is_forwarded) {
-            self.set_leader(request, Some((endpoint.clone(), None)));
+            self.set_leader(
+                request,
+                Some(Leader {
+                    endpoint: endpoint.clone(),
+                    through: None,
+                }),
+            );
         }
     }
 
     /// Records the status of the node at `endpoint`. Requests for that node need not be forwarded any more, and neither
     /// do those for a leader that it knows to be replaced.
-    pub fn replied(&mut self, endpoint: &Endpoint, status: &NodeStatus) {
+    pub fn record_status(&mut self, endpoint: &Endpoint, status: &NodeStatus) {
         let Some(at) = self.place(endpoint) else { return };
         self.known[at].suspect = false;
         for replica in &status.partitions {
@@ -163,7 +169,7 @@ impl Router {
 
     /// Records a failed attempt. Returns whether the reply names a leader, so that the next attempt can be made at
     /// once.
-    pub fn failed_on(&mut self, request: &Request, route: &Route, error: &CallError) -> bool {
+    pub fn record_failure(&mut self, request: &Request, route: &Route, error: &CallError) -> bool {
         if route.unreachable_leader.is_some() && matches!(error, CallError::Request(RequestError::NotLeader(_))) {
             // This node cannot forward the request, so the others get their turns.
             self.set_leader(request, None);
@@ -249,9 +255,12 @@ impl Router {
         let named = hint.and_then(|hint| Endpoint::parse(&hint.address).ok());
         let leader = named.and_then(|named| {
             let at = self.learn(named.clone())?;
-            // Nodes that serve only the clients of their own machines all have the same address.
+            // If all nodes advertise 127.0.0.1, the hint names the node that sent it. That node must forward.
             let through = (self.known[at].suspect || named == *endpoint).then(|| endpoint.clone());
-            Some((named, through))
+            Some(Leader {
+                endpoint: named,
+                through,
+            })
         });
         let redirected = leader.is_some();
         self.set_leader(request, leader);
@@ -330,13 +339,13 @@ impl Router {
     }
 
     /// Sets the leader, and the node that forwards requests to it.
-    fn set_leader(&mut self, request: &Request, leader: Option<(Endpoint, Option<Endpoint>)>) {
+    fn set_leader(&mut self, request: &Request, leader: Option<Leader>) {
         // A node that belongs to no cluster yet may have named another number of partitions.
         if let Some(known) = self
             .partition(request)
             .and_then(|partition| self.leaders.get_mut(partition))
         {
-            *known = leader.map(|(endpoint, through)| Leader { endpoint, through });
+            *known = leader;
         }
     }
 

@@ -70,20 +70,31 @@ impl Bounds {
     }
 }
 
-/// Whether a valid frame has arrived on a connection to the port for peers.
-///
-/// Clones share the state. The service finds it in the extensions of a request.
-#[derive(Clone, Debug, Default)]
-pub struct Introduction(Arc<AtomicBool>);
+/// What all calls of one connection share. A service finds it in the extensions of a request.
+#[derive(Clone, Debug)]
+pub struct ConnectionState {
+    is_introduced: Arc<AtomicBool>,
+    waiters: Arc<Semaphore>,
+}
 
-impl Introduction {
-    /// Records that a valid frame has arrived.
-    pub fn complete(&self) {
-        self.0.store(true, Ordering::Relaxed);
+impl Default for ConnectionState {
+    fn default() -> Self {
+        Self {
+            is_introduced: Arc::default(),
+            waiters: Arc::new(Semaphore::new(limits::CONNECTION_WAITERS_MAX)),
+        }
+    }
+}
+
+impl ConnectionState {
+    /// Records that a valid frame or a forwarded call has arrived at the port for peers.
+    pub fn introduce(&self) {
+        self.is_introduced.store(true, Ordering::Relaxed);
     }
 
-    fn is_complete(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+    /// Counts a call that may wait without end, until the result is dropped. `None` at the limit.
+    pub fn add_waiter(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.waiters).try_acquire_owned().ok()
     }
 }
 
@@ -140,7 +151,7 @@ impl Reports {
 /// in time. After that, HTTP/2 keep-alive checks the connection; with HTTP/1.1, each request must begin within 30 s.
 pub struct Connection {
     stream: TcpStream,
-    introduction: Introduction,
+    state: ConnectionState,
     /// `None` after the connection has started.
     start: Option<Start>,
     /// Whether it speaks HTTP/1.1, which has no pings, deadlines or cancellations. `None` before the first bytes.
@@ -164,7 +175,7 @@ impl Connection {
         let deadline = SystemClock.sleep(bounds.start_max);
         Self {
             stream,
-            introduction: Introduction::default(),
+            state: ConnectionState::default(),
             start: Some(Start {
                 missing: PREFACE_BYTES,
                 needs_introduction: bounds.is_for_peers,
@@ -201,10 +212,10 @@ fn probe_when_idle(stream: &TcpStream) -> rustix::io::Result<()> {
 }
 
 impl Connected for Connection {
-    type ConnectInfo = Introduction;
+    type ConnectInfo = ConnectionState;
 
     fn connect_info(&self) -> Self::ConnectInfo {
-        self.introduction.clone()
+        self.state.clone()
     }
 }
 
@@ -225,7 +236,7 @@ impl AsyncRead for Connection {
             return read;
         };
         start.missing = start.missing.saturating_sub(buffer.filled().len() - before);
-        if start.missing == 0 && (!start.needs_introduction || this.introduction.is_complete()) {
+        if start.missing == 0 && (!start.needs_introduction || this.state.is_introduced.load(Ordering::Relaxed)) {
             this.start = None;
         } else if start.deadline.as_mut().poll(context).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));

@@ -17,7 +17,7 @@ use tonic::transport::Server;
 
 use crate::clock::{BoxFuture, Clock as _, SystemClock};
 use crate::env::NetworkError;
-pub use accept::{Bounds, Introduction, descriptors_max};
+pub use accept::{Bounds, ConnectionState, descriptors_max};
 
 /// How long open connections may take to close when the listener stops.
 const STOP_GRACE: Duration = Duration::from_secs(2);

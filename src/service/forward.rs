@@ -29,9 +29,10 @@ use crate::node::NodeHandle;
 use crate::types::{ClusterId, NodeId, PartitionId};
 use claims::Claims;
 
-/// The timeout of a request whose client has none, and the longest time for which a watch waits. So the leader soon
-/// frees the place of a watcher that has disconnected.
+/// The timeout of a request whose client has none.
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
+/// The longest time for which a watch waits. So the leader soon frees the place of a watcher that has disconnected.
+const WATCH_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// The pauses between attempts. They double.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(80);
@@ -82,7 +83,7 @@ impl Forwarder {
     }
 
     /// Executes a request at the leader of its partition, which may be this node. `timeout` is as for
-    /// [`LockHandle::submit`]; the result comes at most a quarter later.
+    /// [`LockHandle::submit`]; this returns within 1.25 times `timeout`.
     ///
     /// If the future of a request that waits for a lock is dropped before the timeout, the request leaves the line.
     ///
@@ -90,11 +91,10 @@ impl Forwarder {
     /// [`RequestError::NotLeader`] if no leader was reached in time, or the error of the leader.
     pub async fn request(&self, request: Request, timeout: Duration) -> Result<Outcome, RequestError> {
         let _slot = self.admit(&request)?;
-        let is_capped = timeout == Duration::MAX || matches!(request, Request::Watch(_));
-        let timeout = if is_capped {
-            timeout.min(TIMEOUT_DEFAULT)
-        } else {
-            timeout
+        let timeout = match request {
+            Request::Watch(_) => timeout.min(WATCH_TIMEOUT_MAX),
+            _ if timeout == Duration::MAX => TIMEOUT_DEFAULT,
+            _ => timeout,
         };
         let deadline = self.now().saturating_add(timeout);
         match request {
@@ -206,7 +206,7 @@ impl Forwarder {
     /// says that it leads.
     fn find_leader(&self, partition: PartitionId) -> Option<NodeId> {
         self.node().leader(partition).or_else(|| {
-            if self.claims().is_refresh_due(self.now()) {
+            if self.claims().try_start_refresh(self.now()) {
                 self.request_claims();
             }
             self.claims().leader(partition, self.now())
@@ -230,7 +230,8 @@ impl Forwarder {
         }
     }
 
-    /// The client address of the leader of a partition, if that is known and another node.
+    /// The client address of the leader of a partition, if that is known and another node. If not, this may start to
+    /// ask the other nodes.
     #[must_use]
     pub fn leader_address(&self, partition: PartitionId) -> Option<String> {
         let leader = self

@@ -235,3 +235,16 @@ async fn mistakes_get_clear_errors_and_free_no_lock() {
     let lease = client.leader("b").await.unwrap().kv().unwrap().lease();
     assert_eq!(client.lease_time_to_live(lease, None).await.unwrap().granted_ttl(), 60);
 }
+
+/// Symptom: waiting calls took all streams of a connection, so that its holder could not unlock.
+#[tokio::test]
+async fn waiting_calls_leave_streams_for_an_unlock() {
+    let cluster = Cluster::start(1).await;
+    let mut client = connect(&cluster, NodeId(1)).await;
+    let (held, mut observers) = (client.lock("a", None).await.unwrap(), Vec::new());
+    for _ in 0..kapu::limits::CONNECTION_WAITERS_MAX {
+        observers.push(client.observe("e").await.unwrap());
+    }
+    assert_eq!(code(client.lock("a", None).await), Code::ResourceExhausted);
+    client.unlock(held.key()).await.unwrap();
+}

@@ -74,16 +74,19 @@ async fn use_lease(actor: &mut Actor, proxy: &Proxy) {
             .pass(Duration::from_millis(end_ms.saturating_sub(now_ms(actor))))
             .await;
     } else {
-        // A lock that is granted during the revocation must end, too.
-        let (name, delay) = steps[0];
-        let revoke = async {
-            actor.pass(delay).await;
-            proxy.revoke(id).await
+        // The revocation pauses half-way. A lock that is granted meanwhile must end, too.
+        let ((name, delay), mut revoke) = (steps[0], std::pin::pin!(proxy.revoke(id)));
+        let revoked = tokio::select! {
+            biased;
+            revoked = &mut revoke => revoked,
+            () = actor.pass(delay) => {
+                holds.extend(lease.lock(NAMES + name).await);
+                revoke.await
+            }
         };
-        let (hold, Ok(_)) = tokio::join!(lease.lock(NAMES + name), revoke) else {
+        if revoked.is_err() {
             return;
-        };
-        holds.extend(hold);
+        }
     }
     for hold in &holds {
         lease.check(hold, is_held).await;

@@ -6,18 +6,14 @@ use tonic::{Request, Response, Status, async_trait};
 use super::key::{Key, decode_name, info_of, value_of};
 use super::pb::mvccpb::KeyValue;
 use super::pb::v3electionpb as pb;
-use super::{Etcd, Reply, status_of};
+use super::{Etcd, Reply, count_waiter, status_of};
 use crate::api::entrance::Replies;
-use crate::client::proxy::LeaseId;
-use crate::types::{FencingToken, Info, Owner, Resource};
+use crate::client::proxy::{LeaseId, Observed};
+use crate::types::Resource;
 
 impl Etcd {
     /// Describes a holder. Its lease is zero if it uses another protocol.
-    fn leader_response(
-        &self,
-        resource: Resource,
-        (owner, token, info): (Owner, FencingToken, Info),
-    ) -> pb::LeaderResponse {
+    fn leader_response(&self, resource: Resource, Observed { owner, token, info }: Observed) -> pb::LeaderResponse {
         let lease = owner.session().and_then(LeaseId::of_session).unwrap_or(LeaseId(0));
         let kv = KeyValue {
             key: Key { resource, lease, token }.encode(),
@@ -32,19 +28,12 @@ impl Etcd {
             kv: Some(kv),
         }
     }
-
-    async fn set_value(&self, key: &Key, info: Info) -> Result<(), Status> {
-        let is_set = self.0.proxy.set_info(key.lease, key.resource.clone(), key.token, info);
-        match is_set.await.map_err(status_of)? {
-            true => Ok(()),
-            false => Err(Status::unknown("election: not leader")),
-        }
-    }
 }
 
 #[async_trait]
 impl pb::election_server::Election for Etcd {
     async fn campaign(&self, request: Request<pb::CampaignRequest>) -> Reply<pb::CampaignResponse> {
+        let _waiter = count_waiter(&request)?;
         let pb::CampaignRequest { name, lease, value } = request.into_inner();
         let key = self.take(&name, lease, info_of(&value)?).await?;
         let leader = pb::LeaderKey {
@@ -62,7 +51,12 @@ impl pb::election_server::Election for Etcd {
     async fn proclaim(&self, request: Request<pb::ProclaimRequest>) -> Reply<pb::ProclaimResponse> {
         let pb::ProclaimRequest { leader, value } = request.into_inner();
         let key = Key::decode(&leader.unwrap_or_default().key)?;
-        self.set_value(&key, info_of(&value)?).await?;
+        let is_set = self
+            .proxy
+            .set_info(key.lease, key.resource, key.token, info_of(&value)?);
+        if !is_set.await.map_err(status_of)? {
+            return Err(Status::unknown("election: not leader"));
+        }
         Ok(Response::new(pb::ProclaimResponse {
             header: self.header(Some(key.token)),
         }))
@@ -70,27 +64,25 @@ impl pb::election_server::Election for Etcd {
 
     async fn leader(&self, request: Request<pb::LeaderRequest>) -> Reply<pb::LeaderResponse> {
         let resource = decode_name(&request.get_ref().name)?;
-        let holder = self.0.proxy.client().holder(resource.as_str()).await;
+        let holder = self.proxy.client().holder(resource.as_str()).await;
         let holder = holder.map_err(status_of)?.filter(|holder| !holder.is_lost);
         let holder = holder.ok_or_else(|| Status::unknown("election: no leader"))?;
-        Ok(Response::new(self.leader_response(
-            resource,
-            (holder.owner, holder.fencing_token, holder.info),
-        )))
+        Ok(Response::new(self.leader_response(resource, holder.into())))
     }
 
     type ObserveStream = Replies<pb::LeaderResponse>;
 
     async fn observe(&self, request: Request<pb::LeaderRequest>) -> Reply<Self::ObserveStream> {
         let (etcd, resource) = (self.clone(), decode_name(&request.get_ref().name)?);
-        let leaders = stream::try_unfold(self.0.proxy.holders(resource.clone()), move |mut holders| {
+        let first = (self.proxy.holders(resource.clone()), count_waiter(&request)?);
+        let leaders = stream::try_unfold(first, move |(mut holders, waiter)| {
             let (etcd, resource) = (etcd.clone(), resource.clone());
             async move {
                 let holder = holders.next().await.map_err(status_of)?;
-                Ok(Some((etcd.leader_response(resource, holder), holders)))
+                Ok(Some((etcd.leader_response(resource, holder), (holders, waiter))))
             }
         });
-        Ok(Response::new(self.0.replies(leaders)))
+        Ok(Response::new(self.entrance.replies(leaders)))
     }
 
     async fn resign(&self, request: Request<pb::ResignRequest>) -> Reply<pb::ResignResponse> {

@@ -29,7 +29,7 @@ fn check_count<T>(items: Vec<T>) -> Result<Vec<T>, Status> {
 impl Etcd {
     /// A ttl of zero says that the lease has ended.
     async fn renew(self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
-        let ttl_ms = self.0.proxy.keep_alive(LeaseId(id.cast_unsigned())).await;
+        let ttl_ms = self.proxy.keep_alive(LeaseId(id.cast_unsigned())).await;
         let (header, ttl) = (self.header(None), ttl_ms.map_err(status_of)?.map_or(0, seconds));
         Ok(pb::LeaseKeepAliveResponse { header, id, ttl })
     }
@@ -44,17 +44,16 @@ impl pb::lease_server::Lease for Etcd {
                 "the TTL is {ttl} s; kapu allows at most {ttl_max} s"
             )));
         }
-        let (proxy, ttl_ms) = (&self.0.proxy, ttl.cast_unsigned() * 1000);
+        let (proxy, ttl_ms) = (&self.proxy, ttl.cast_unsigned() * 1000);
         let id = match request.get_ref().id {
             0 => proxy.grant(ttl_ms).await.map_err(status_of)?.0.cast_signed(),
-            id if proxy
-                .grant_as(LeaseId(id.cast_unsigned()), ttl_ms)
-                .await
-                .map_err(status_of)? =>
-            {
+            id => {
+                let is_new = proxy.grant_as(LeaseId(id.cast_unsigned()), ttl_ms).await;
+                if !is_new.map_err(status_of)? {
+                    return Err(Status::failed_precondition("etcdserver: lease already exists"));
+                }
                 id
             }
-            _ => return Err(Status::failed_precondition("etcdserver: lease already exists")),
         };
         let header = self.header(None);
         Ok(Response::new(pb::LeaseGrantResponse { header, id, ttl }))
@@ -62,7 +61,7 @@ impl pb::lease_server::Lease for Etcd {
 
     async fn lease_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Reply<pb::LeaseRevokeResponse> {
         let (id, header) = (LeaseId(request.get_ref().id.cast_unsigned()), self.header(None));
-        match self.0.proxy.revoke(id).await.map_err(status_of)? {
+        match self.proxy.revoke(id).await.map_err(status_of)? {
             true => Ok(Response::new(pb::LeaseRevokeResponse { header })),
             false => Err(lease_not_found()),
         }
@@ -79,7 +78,8 @@ impl pb::lease_server::Lease for Etcd {
             .into_inner()
             .map_ok(move |request| etcd.clone().renew(request.id));
         Ok(Response::new(
-            self.0.replies(renewals.try_buffered(limits::STREAM_REQUESTS_MAX)),
+            self.entrance
+                .replies(renewals.try_buffered(limits::STREAM_REQUESTS_MAX)),
         ))
     }
 
@@ -88,7 +88,7 @@ impl pb::lease_server::Lease for Etcd {
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Reply<pb::LeaseTimeToLiveResponse> {
         let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
-        let (proxy, lease) = (&self.0.proxy, LeaseId(id.cast_unsigned()));
+        let (proxy, lease) = (&self.proxy, LeaseId(id.cast_unsigned()));
         let found = proxy.time_to_live(lease).await.map_err(status_of)?;
         let holds = match found.filter(|_| keys) {
             Some(found) => proxy
@@ -108,7 +108,7 @@ impl pb::lease_server::Lease for Etcd {
     }
 
     async fn lease_leases(&self, _: Request<pb::LeaseLeasesRequest>) -> Reply<pb::LeaseLeasesResponse> {
-        let leases = self.0.proxy.leases(ETCD_LIST_ITEMS_MAX).await.map_err(status_of)?;
+        let leases = self.proxy.leases(ETCD_LIST_ITEMS_MAX).await.map_err(status_of)?;
         let status = |LeaseId(id)| pb::LeaseStatus { id: id.cast_signed() };
         Ok(Response::new(pb::LeaseLeasesResponse {
             header: self.header(None),

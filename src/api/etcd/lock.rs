@@ -5,7 +5,7 @@ use tonic::{Request, Response, Status, async_trait};
 use super::key::{Key, decode_name};
 use super::pb::v3lockpb::lock_server::Lock;
 use super::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
-use super::{Etcd, Reply, lease_not_found, status_of};
+use super::{Etcd, Reply, count_waiter, lease_not_found, status_of};
 use crate::client::proxy::LeaseId;
 use crate::types::Info;
 
@@ -15,12 +15,15 @@ const TTL_MS_DEFAULT: u64 = 60_000;
 impl Etcd {
     /// Waits until the lease holds the lock.
     pub(super) async fn take(&self, name: &[u8], lease: i64, info: Info) -> Result<Key, Status> {
-        let (proxy, resource) = (&self.0.proxy, decode_name(name)?);
+        let (proxy, resource) = (&self.proxy, decode_name(name)?);
         let lease = match lease {
             0 => proxy.grant(TTL_MS_DEFAULT).await.map_err(status_of)?,
             id => LeaseId(id.cast_unsigned()),
         };
-        let token = self.0.until_stopped(proxy.lock(lease, resource.clone(), info)).await;
+        let token = self
+            .entrance
+            .until_stopped(proxy.lock(lease, resource.clone(), info))
+            .await;
         let token = token.map_err(status_of)?.ok_or_else(lease_not_found)?;
         Ok(Key { resource, lease, token })
     }
@@ -28,13 +31,14 @@ impl Etcd {
     /// As in etcd, this also succeeds if the hold has ended already.
     pub(super) async fn release(&self, key: &[u8]) -> Result<(), Status> {
         let Key { resource, lease, token } = Key::decode(key)?;
-        self.0.proxy.unlock(lease, resource, token).await.map_err(status_of)
+        self.proxy.unlock(lease, resource, token).await.map_err(status_of)
     }
 }
 
 #[async_trait]
 impl Lock for Etcd {
     async fn lock(&self, request: Request<LockRequest>) -> Reply<LockResponse> {
+        let _waiter = count_waiter(&request)?;
         let LockRequest { name, lease } = request.into_inner();
         let key = self.take(&name, lease, Info::default()).await?;
         Ok(Response::new(LockResponse {

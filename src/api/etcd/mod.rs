@@ -10,12 +10,15 @@ mod lock;
 
 use std::sync::Arc;
 
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::service::Routes;
-use tonic::{Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::Entrance;
 use crate::client::ClientError;
+use crate::client::proxy::Proxy;
 use crate::limits;
+use crate::server::ConnectionState;
 use crate::types::FencingToken;
 use pb::etcdserverpb::ResponseHeader;
 use pb::etcdserverpb::lease_server::LeaseServer;
@@ -29,10 +32,14 @@ mod pb {
 type Reply<T> = Result<Response<T>, Status>;
 
 #[derive(Clone)]
-struct Etcd(Arc<Entrance>);
+struct Etcd {
+    entrance: Arc<Entrance>,
+    proxy: Proxy,
+}
 
-pub fn add(routes: Routes, entrance: &Arc<Entrance>) -> Routes {
-    let (etcd, bytes_max) = (Etcd(Arc::clone(entrance)), limits::REQUEST_BYTES_MAX);
+pub fn add(routes: Routes, entrance: &Arc<Entrance>, proxy: Proxy) -> Routes {
+    let entrance = Arc::clone(entrance);
+    let (etcd, bytes_max) = (Etcd { entrance, proxy }, limits::REQUEST_BYTES_MAX);
     routes
         .add_service(LeaseServer::new(etcd.clone()).max_decoding_message_size(bytes_max))
         .add_service(LockServer::new(etcd.clone()).max_decoding_message_size(bytes_max))
@@ -53,8 +60,8 @@ impl Etcd {
     /// The header of a response. Its revision is zero if the response is not about a hold.
     fn header(&self, hold: Option<FencingToken>) -> Option<ResponseHeader> {
         Some(ResponseHeader {
-            cluster_id: self.0.backend.cluster().unwrap_or_default().0,
-            member_id: self.0.node.0,
+            cluster_id: self.entrance.backend.cluster().unwrap_or_default().0,
+            member_id: self.entrance.node.0,
             revision: hold.unwrap_or_default().0.cast_signed(),
             raft_term: 0,
         })
@@ -68,6 +75,15 @@ fn status_of(error: ClientError) -> Status {
         ClientError::Full(full) => Status::resource_exhausted(full.to_string()),
         error => Status::unavailable(error.to_string()),
     }
+}
+
+/// Counts a call that waits towards the limit of its connection, until the result is dropped.
+fn count_waiter<T>(request: &Request<T>) -> Result<OwnedSemaphorePermit, Status> {
+    let connection = request.extensions().get::<ConnectionState>();
+    connection.and_then(ConnectionState::add_waiter).ok_or_else(|| {
+        let limit = limits::CONNECTION_WAITERS_MAX;
+        Status::resource_exhausted(format!("{limit} calls wait on this connection; use more connections"))
+    })
 }
 
 fn lease_not_found() -> Status {

@@ -25,7 +25,7 @@ impl LockApi {
     async fn answer(&self, request: Request<Operation>) -> UnaryResult {
         let (timeout, cluster) = (timeout_of(request.metadata()), cluster_of(request.metadata())?);
         let answered = async {
-            self.0.check_cluster(cluster)?;
+            self.0.require_cluster(cluster)?;
             self.0.request(decode_operation(request.into_inner())?, timeout).await
         };
         let Answered { outcome, leader } = answered.await.map_err(|error| status_of(&error))?;

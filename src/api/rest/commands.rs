@@ -1,8 +1,11 @@
 //! The REST calls that change locks. Each body becomes the request of the gRPC service, and is validated like that.
+//!
+//! utoipa accepts only literals as limits; a test compares them with [`crate::limits`]. The maximum of a `u64` is
+//! written out because JSON Schema has no such type.
 
 use std::time::Duration;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -10,6 +13,7 @@ use utoipa::ToSchema;
 use super::problem::{Kind, Problem};
 use super::{Json, Node, answer, respond};
 use crate::client::ClientError;
+use crate::client::proxy::Proxy;
 use crate::clock::{Clock, SystemClock, millis};
 use crate::lock::{Acquire, Outcome};
 use crate::service::TIMEOUT_DEFAULT;
@@ -65,7 +69,11 @@ struct Locked {
 ///
 /// If the owner already holds it, this prolongs the lease. A busy lock is the error 423, which names the holder.
 #[utoipa::path(post, path = "/v1/lock", request_body = Lock, responses((status = OK, body = Locked)))]
-pub async fn lock(State(entrance): Node, Json(body): Json<Lock>) -> Result<Response, Problem> {
+pub async fn lock(
+    State(entrance): Node,
+    Extension(proxy): Extension<Proxy>,
+    Json(body): Json<Lock>,
+) -> Result<Response, Problem> {
     let wanted = Acquire::try_from(pb::LockRequest {
         resource: body.resource,
         owner: body.owner.into(),
@@ -78,14 +86,12 @@ pub async fn lock(State(entrance): Node, Json(body): Json<Lock>) -> Result<Respo
     let try_lock = || entrance.request(wanted.clone().into(), TIMEOUT_DEFAULT);
     let (start, mut waited_ms) = (SystemClock.now(), 0);
     let mut answered = try_lock().await?;
-    // A very short lease may end between the turn and the next request.
+    // The lease of the place may end between the turn and the next request.
     while waited_ms < body.wait_ms && matches!(answered.outcome, Outcome::Busy(_) | Outcome::Paused { .. }) {
         // From here on, the owner may get the lock although a request fails.
-        let turn = entrance
-            .proxy
-            .wait_for_turn(&wanted, Duration::from_millis(body.wait_ms - waited_ms));
+        let turn = proxy.wait_for_turn(&wanted, Duration::from_millis(body.wait_ms - waited_ms));
         entrance.until_stopped(turn).await.map_err(|error| match error {
-            ClientError::Full(_) => error.into(),
+            ClientError::Full(_) | ClientError::NotNow(_) => error.into(),
             error => Problem::new(Kind::Unknown, error),
         })?;
         waited_ms = millis(SystemClock.now() - start);
@@ -321,4 +327,43 @@ pub async fn force_release(State(entrance): Node, Json(body): Json<ForceRelease>
         skips_delay: body.skips_delay,
     };
     answer(&entrance, request.try_into()?, unlocked).await
+}
+
+#[cfg(test)]
+mod tests {
+    use utoipa::PartialSchema;
+
+    use super::*;
+    use crate::limits;
+
+    #[test]
+    fn the_description_has_the_real_limits() {
+        let limits = [
+            ("resource", "maxLength", limits::RESOURCE_BYTES_MAX as u64),
+            ("owner", "maxLength", limits::OWNER_BYTES_MAX as u64),
+            ("info", "maxLength", limits::INFO_BYTES_MAX as u64),
+            ("ttl_ms", "maximum", limits::TTL_MS_MAX),
+            ("permits", "maximum", limits::PERMITS_MAX.into()),
+            ("lock_delay_ms", "maximum", limits::LOCK_DELAY_MS_MAX.into()),
+        ];
+        let bodies = serde_json::json!([
+            Lock::schema(),
+            Extend::schema(),
+            SetInfo::schema(),
+            KeepAlive::schema(),
+            Hold::schema(),
+            Unlock::schema(),
+            ForceRelease::schema()
+        ]);
+        for (field, key, limit) in limits {
+            let mut found: Vec<_> = bodies
+                .as_array()
+                .unwrap()
+                .iter()
+                .filter_map(|body| Some(body["properties"].get(field)?[key].as_u64()))
+                .collect();
+            found.dedup();
+            assert_eq!(found, [Some(limit)], "{field}");
+        }
+    }
 }

@@ -13,17 +13,18 @@ mod watch;
 
 use std::sync::Arc;
 
-use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::{AppendHeaders, IntoResponse, Response};
 use axum::routing::{any, get};
+use axum::{Extension, Router};
 use serde::Serialize;
 use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::entrance::{Answered, CLUSTER_KEY, Entrance, LEADER_KEY};
+use crate::client::proxy::Proxy;
 use crate::lock::{self, Outcome};
 use crate::service::TIMEOUT_DEFAULT;
 pub use extract::Json;
@@ -43,7 +44,7 @@ type Node = State<Arc<Entrance>>;
 )]
 struct Description;
 
-pub fn router(entrance: &Arc<Entrance>) -> Router<Arc<Entrance>> {
+pub fn router(entrance: &Arc<Entrance>, proxy: Proxy) -> Router<Arc<Entrance>> {
     let (router, mut description) = OpenApiRouter::with_openapi(Description::openapi())
         .routes(routes!(commands::lock, queries::get))
         .routes(routes!(commands::extend))
@@ -61,6 +62,7 @@ pub fn router(entrance: &Arc<Entrance>) -> Router<Arc<Entrance>> {
     router
         .route("/v1/terraform/{*resource}", any(terraform::answer))
         .route_layer(middleware::from_fn_with_state(Arc::clone(entrance), check_cluster))
+        .route_layer(Extension(proxy))
         .route("/openapi.json", get(async move || Json(&*description).into_response()))
 }
 
@@ -68,7 +70,7 @@ async fn check_cluster(State(entrance): Node, request: Request, next: Next) -> R
     if let Some(value) = request.headers().get(CLUSTER_KEY) {
         let cluster = String::from_utf8_lossy(value.as_bytes()).parse();
         let invalid = |error| Problem::new(Kind::InvalidInput, format!("the header {CLUSTER_KEY}: {error}"));
-        entrance.check_cluster(cluster.map_err(invalid)?)?;
+        entrance.require_cluster(cluster.map_err(invalid)?)?;
     }
     Ok(next.run(request).await)
 }

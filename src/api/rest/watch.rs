@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::response::IntoResponse;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use futures_util::{StreamExt, stream};
@@ -13,6 +13,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::Node;
 use super::extract::Params;
 use super::problem::{Kind, Problem};
+use crate::client::proxy::Proxy;
 use crate::client::{ClientError, Watch};
 use crate::types::check_prefix;
 
@@ -51,10 +52,11 @@ pub struct LockEvent {
 #[utoipa::path(get, path = "/v1/watch", params(Selection), responses((status = OK, content_type = "text/event-stream")))]
 pub async fn watch(
     State(entrance): Node,
+    Extension(proxy): Extension<Proxy>,
     headers: HeaderMap,
     Params(selection): Params<Selection>,
 ) -> Result<impl IntoResponse, Problem> {
-    let (client, prefix) = (entrance.proxy.client(), check_prefix(&selection.prefix)?);
+    let (client, prefix) = (proxy.client(), check_prefix(&selection.prefix)?);
     let last = headers
         .get("last-event-id")
         .map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());

@@ -8,6 +8,7 @@ mod pipeline;
 mod serving;
 mod unary;
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -135,18 +136,13 @@ async fn start() -> Served {
     let backend = Double::new(double);
     let has_map = Arc::clone(&backend.has_map);
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.address;
+    let address = listener.0.local_addr().unwrap();
     let options = Options {
         reflection: false,
         spawn: Arc::new(TokioSpawn),
         seed: 1,
     };
-    let all = move |running| {
-        routes(
-            &Arc::new(Entrance::new(Arc::new(backend), address, &options, running)),
-            &options,
-        )
-    };
+    let all = move |running| routes(&Arc::new(Entrance::new(Arc::new(backend), running)), &options);
     let serving = listener.serve_routes(all, Box::pin(stopped));
     let task = async move {
         serving.await;

@@ -83,3 +83,16 @@ async fn an_unknown_method_is_refused() {
         .unwrap_err();
     assert_eq!(status.code(), Code::Unimplemented);
 }
+
+#[tokio::test]
+async fn grpc_over_http_1_is_refused_before_its_body() {
+    let served = start().await;
+    let mut stream = TcpStream::connect(served.address).await.unwrap();
+    stream
+        .write_all(b"POST /Locker/TryLock HTTP/1.1\r\nContent-Length: 50\r\n\r\n")
+        .await
+        .unwrap();
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 505");
+}

@@ -25,7 +25,7 @@ impl Client {
                 return;
             }
             let mut router = lock(&core.router);
-            router.replied(&endpoint, &status);
+            router.record_status(&endpoint, &status);
             match is_leader {
                 true => router.update_members(status.map_revision, addresses(&status)),
                 false => router.add_members(addresses(&status)),

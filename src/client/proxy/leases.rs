@@ -5,7 +5,7 @@
 //!
 //! | lock | partition | owner | information |
 //! |---|---|---|---|
-//! | `.session/2/lease/ID` | 2, the home | `lease ID in 2` | the ttl in milliseconds, at last followed by ` closing` |
+//! | `.session/2/lease/ID` | 2, the home | `lease ID in 2` | the ttl in milliseconds, followed by ` closing` during a revocation |
 //! | `.session/2/lease/ID/5` | 2 | `.session/2/lease/ID` | the token of the session in 5, later followed by ` ready` |
 //! | `.session/5/lease/ID` | 5 | `lease ID in 5` | |
 //! | `orders/42` | 5 | `.session/5/lease/ID` | |
@@ -14,6 +14,11 @@
 //! renews the home session, then reads the links, and succeeds only if it has renewed all their sessions. A new session
 //! is first linked, and then renewed to what is left of the home session. So a concurrent keep-alive finds the link, or
 //! the new session gets its time. Only then is the link ready, and only a session with a ready link takes locks.
+//!
+//! **No lock outlives a revocation.** A revocation marks the home session, then reads the links. A new session is
+//! linked, and then the mark is read. So at least one of the two closes that session.
+
+mod records;
 
 use std::fmt;
 use std::time::Duration;
@@ -25,11 +30,7 @@ use crate::client::ClientError;
 use crate::limits;
 use crate::lock::{Acquire, Command, HoldId, ListRange, Listed, Outcome, Request};
 use crate::types::{AcquisitionId, FencingToken, Info, Owner, PartitionId, Resource, SESSION_PREFIX, check_ttl};
-
-/// The end of the information of a link whose session may take locks.
-const READY: &str = " ready";
-/// The end of the information of a home session that gets no more ready links, because it is being revoked.
-const CLOSING: &str = " closing";
+use records::{Home, Link};
 
 /// Identifies a lease. Its home partition is this number modulo the number of partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +55,8 @@ impl LeaseId {
         Resource::new(&format!("{}{self}", sessions_prefix(partition))).expect("the name is short")
     }
 
-    /// The owner of its session in a partition. Each has another one, because an owner may have a limit of locks.
+    /// The owner of its session in a partition. The owners differ, so that the limit of locks for one owner does not
+    /// limit the sessions.
     fn session_owner(self, partition: PartitionId) -> Owner {
         Owner::new(format!("lease {self} in {partition}").as_bytes()).expect("the name is short")
     }
@@ -71,7 +73,7 @@ fn sessions_prefix(partition: PartitionId) -> String {
 
 /// A lease that has not ended.
 #[derive(Clone, Copy, Debug)]
-pub struct Lease {
+pub struct LeaseStatus {
     /// The time that each keep-alive gives it.
     pub ttl_ms: u64,
     /// The time that is left.
@@ -118,13 +120,17 @@ impl Proxy {
             check_ttl(ttl_ms)?,
             acquisition,
         );
-        let info = Info::new(&ttl_ms.to_string())?;
+        let info = Home {
+            ttl_ms,
+            is_closing: false,
+        }
+        .encode();
         Ok(Acquire { info, ..wanted }.into())
     }
 
     /// The lease with this id, if it exists. After a keep-alive that has failed, its sessions have different times
     /// left. The shortest one counts.
-    pub async fn time_to_live(&self, id: LeaseId) -> Result<Option<Lease>, ClientError> {
+    pub async fn time_to_live(&self, id: LeaseId) -> Result<Option<LeaseStatus>, ClientError> {
         let Some(mut lease) = self.lease(id).await? else {
             return Ok(None);
         };
@@ -140,14 +146,14 @@ impl Proxy {
     }
 
     /// The lease as its home session describes it.
-    async fn lease(&self, id: LeaseId) -> Result<Option<Lease>, ClientError> {
+    async fn lease(&self, id: LeaseId) -> Result<Option<LeaseStatus>, ClientError> {
         let partition = self.home(id);
         let holder = self.client.holder(id.session(partition).as_str()).await?;
         Ok(holder.and_then(|holder| {
-            Some(Lease {
-                // Any client can take a lock with this name, and write anything here.
-                ttl_ms: check_ttl(holder.info.as_str().trim_end_matches(CLOSING).parse().ok()?).ok()?,
-                is_closing: holder.info.as_str().ends_with(CLOSING),
+            let Home { ttl_ms, is_closing } = Home::decode(&holder.info)?;
+            Some(LeaseStatus {
+                ttl_ms,
+                is_closing,
                 expires_in_ms: holder.expires_in_ms,
                 home: Session {
                     partition,
@@ -159,7 +165,7 @@ impl Proxy {
 
     /// Renews a lease with all its locks, and returns its ttl in milliseconds. `None` if it has ended.
     pub async fn keep_alive(&self, id: LeaseId) -> Result<Option<u64>, ClientError> {
-        let Some(lease @ Lease { ttl_ms, home, .. }) = self.lease(id).await? else {
+        let Some(lease @ LeaseStatus { ttl_ms, home, .. }) = self.lease(id).await? else {
             return Ok(None);
         };
         if !self.renew(id, home, ttl_ms).await? {
@@ -242,7 +248,7 @@ impl Proxy {
     pub async fn holds(
         &self,
         id: LeaseId,
-        lease: &Lease,
+        lease: &LeaseStatus,
         count_max: usize,
     ) -> Result<Vec<(Resource, FencingToken)>, ClientError> {
         let (mut holds, mut sessions) = (Vec::new(), self.linked(id, lease.home).await?.unwrap_or_default());
@@ -264,15 +270,25 @@ impl Proxy {
     async fn open(&self, id: LeaseId, partition: PartitionId) -> Result<bool, ClientError> {
         let link = Resource::new(&format!("{}/{partition}", id.session(self.home(id))))?;
         let known = self.client.holder(link.as_str()).await?;
-        if known.is_some_and(|link| link.info.as_str().ends_with(READY)) {
+        if known
+            .and_then(|link| Link::decode(&link.info))
+            .is_some_and(|link| link.is_ready)
+        {
             return Ok(true);
         }
         let Some(lease) = self.lease(id).await? else {
             return Ok(false);
         };
         let session = self.create(id, &lease, partition).await?;
+        let info = |is_ready| {
+            Link {
+                token: session.token,
+                is_ready,
+            }
+            .encode()
+        };
         let wanted = Acquire {
-            info: Info::new(&session.token.to_string())?,
+            info: info(false),
             ..Acquire::new(
                 link.clone(),
                 id.lock_owner(lease.home.partition),
@@ -280,32 +296,32 @@ impl Proxy {
                 AcquisitionId::default(),
             )
         };
-        let Some((link_token, left_ms)) = granted(&self.command(Command::Lock(wanted)).await?)? else {
-            return Ok(false);
-        };
+        let linked = granted(&self.command(Command::Lock(wanted)).await?)?;
         // A revocation may have read the links before this one was added.
-        let is_open = |now: Lease| now.home.token == lease.home.token && !now.is_closing;
+        let is_open = |now: LeaseStatus| now.home.token == lease.home.token && !now.is_closing;
         if !self.lease(id).await?.is_some_and(is_open) {
             self.close(id, session).await?;
             return Ok(false);
         }
+        let Some((link_token, left_ms)) = linked else {
+            return Ok(false);
+        };
         // If the link names an earlier session, that one has ended, and the lease with it.
         let known = self.client.holder(link.as_str()).await?;
-        let is_linked = known.and_then(|link| linked_token(&link.info)) == Some(session.token);
+        let is_linked = known.and_then(|link| Some(Link::decode(&link.info)?.token)) == Some(session.token);
         if !is_linked || !self.renew(id, session, left_ms).await? {
             return Ok(false);
         }
-        self.set_info(id, link, link_token, Info::new(&format!("{}{READY}", session.token))?)
-            .await
+        self.set_info(id, link, link_token, info(true)).await
     }
 
     /// Creates the session of a lease in another partition than its home, or returns the one that exists.
-    async fn create(&self, id: LeaseId, lease: &Lease, partition: PartitionId) -> Result<Session, ClientError> {
+    async fn create(&self, id: LeaseId, lease: &LeaseStatus, partition: PartitionId) -> Result<Session, ClientError> {
         let (ttl_ms, acquisition) = (valid_ttl(lease.expires_in_ms), AcquisitionId(lease.home.token.0));
         let wanted = Acquire::new(id.session(partition), id.session_owner(partition), ttl_ms, acquisition);
         match granted(&self.command(Command::Lock(wanted)).await?)? {
             Some((token, _)) => Ok(Session { partition, token }),
-            None => Err(not_now(format!(
+            None => Err(ClientError::NotNow(format!(
                 "an earlier lease with the id {id} has not ended in all partitions yet"
             ))),
         }
@@ -319,7 +335,7 @@ impl Proxy {
         }
         let select = |link: Listed| {
             let partition = PartitionId(link.resource.as_str().rsplit_once('/')?.1.parse().ok()?);
-            linked_token(&link.holder.info).map(|token| Session { partition, token })
+            Link::decode(&link.holder.info).map(|Link { token, .. }| Session { partition, token })
         };
         let prefix = format!("{}/", id.session(home.partition));
         self.scan(
@@ -349,13 +365,17 @@ impl Proxy {
     }
 
     /// Closes the home session last, so that a retry still finds the others.
-    async fn close_all(&self, id: LeaseId, &Lease { ttl_ms, home, .. }: &Lease) -> Result<(), ClientError> {
+    async fn close_all(&self, id: LeaseId, &LeaseStatus { ttl_ms, home, .. }: &LeaseStatus) -> Result<(), ClientError> {
         if self.partitions > 1 {
             let mark = Command::SetInfo {
                 resource: id.session(home.partition),
                 owner: id.session_owner(home.partition),
                 fencing_token: home.token,
-                info: Info::new(&format!("{ttl_ms}{CLOSING}"))?,
+                info: Home {
+                    ttl_ms,
+                    is_closing: true,
+                }
+                .encode(),
             };
             self.command(mark).await?;
         }
@@ -407,10 +427,6 @@ fn valid_ttl(ms: u64) -> u64 {
     ms.clamp(limits::TTL_MS_MIN, limits::TTL_MS_MAX)
 }
 
-fn linked_token(info: &Info) -> Option<FencingToken> {
-    info.as_str().trim_end_matches(READY).parse().ok().map(FencingToken)
-}
-
 /// The token and the lease of a grant. `None` if the lock is busy, or if the session that wants it has ended.
 fn granted(outcome: &Outcome) -> Result<Option<(FencingToken, u64)>, ClientError> {
     match outcome {
@@ -420,15 +436,9 @@ fn granted(outcome: &Outcome) -> Result<Option<(FencingToken, u64)>, ClientError
             ..
         } => Ok(Some((*fencing_token, *expires_in_ms))),
         Outcome::Busy(_) | Outcome::LockDoesNotExist => Ok(None),
-        Outcome::Paused { ends_in_ms } => Err(not_now(format!(
+        Outcome::Paused { ends_in_ms } => Err(ClientError::NotNow(format!(
             "the cluster was recovered, and grants nothing for {ends_in_ms} ms"
         ))),
         outcome => Err(ClientError::unexpected(outcome)),
     }
-}
-
-/// A definite error after which a later call may succeed.
-fn not_now(reason: String) -> ClientError {
-    let timeout = Duration::ZERO;
-    ClientError::NoLeader { timeout, reason }
 }

@@ -1,8 +1,8 @@
-//! The work of a client that a node does for the clients of REST and etcd.
+//! The calls of REST and etcd that need several requests.
 //!
-//! One call of these clients may need several requests: it waits in a line for hours, or renews a lease in many
+//! Such a call waits in a line for hours, or renews a lease in many
 //! partitions. The node sends these requests with a [`Client`] of its own. All state is in the partitions, so the next
-//! call may go to any node. This module knows no protocol, and also runs in the simulation.
+//! call may go to any node. This module knows no wire format, and also runs in the simulation.
 
 mod leases;
 mod observe;
@@ -14,8 +14,8 @@ use tokio::sync::Semaphore;
 
 use super::Client;
 use crate::limits;
-pub use leases::{Lease, LeaseId};
-pub use observe::Holders;
+pub use leases::{LeaseId, LeaseStatus};
+pub use observe::{Holders, Observed};
 
 /// Waits in lines and keeps leases for other clients. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -5,11 +5,29 @@
 
 use super::Proxy;
 use crate::client::{ClientError, Watch};
-use crate::lock::EventKind;
+use crate::lock::{EventKind, Holder};
 use crate::types::{FencingToken, Info, Owner, Resource};
 
-/// A holder, with its token and its information.
-type Seen = (Owner, FencingToken, Info);
+/// The part of a holder that does not change with time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Observed {
+    /// The owner.
+    pub owner: Owner,
+    /// The token of its hold.
+    pub token: FencingToken,
+    /// What it tells about itself.
+    pub info: Info,
+}
+
+impl From<Holder> for Observed {
+    fn from(holder: Holder) -> Self {
+        Self {
+            owner: holder.owner,
+            token: holder.fencing_token,
+            info: holder.info,
+        }
+    }
+}
 
 /// The holders of one lock, from the present one on.
 #[derive(Debug)]
@@ -18,7 +36,7 @@ pub struct Holders {
     resource: Resource,
     /// `None` at first, and after events were lost.
     watch: Option<Watch>,
-    last: Option<Seen>,
+    last: Option<Observed>,
 }
 
 impl Proxy {
@@ -39,10 +57,13 @@ impl Holders {
     ///
     /// # Errors
     /// [`ClientError`] if the partition does not reply within the timeout.
-    pub async fn next(&mut self) -> Result<Seen, ClientError> {
+    pub async fn next(&mut self) -> Result<Observed, ClientError> {
         loop {
             if let Some(seen) = self.look().await?
-                && self.last.as_ref().is_none_or(|last| *last != seen && last.1 <= seen.1)
+                && self
+                    .last
+                    .as_ref()
+                    .is_none_or(|last| *last != seen && last.token <= seen.token)
             {
                 return Ok(self.last.insert(seen).clone());
             }
@@ -50,20 +71,24 @@ impl Holders {
     }
 
     /// The holder in the next event, if it has one. Without a watch: starts one, and returns the present holder.
-    async fn look(&mut self) -> Result<Option<Seen>, ClientError> {
+    async fn look(&mut self) -> Result<Option<Observed>, ClientError> {
         let Some(watch) = &mut self.watch else {
             let (client, name) = (&self.proxy.client, self.resource.as_str());
             let partition = self.resource.partition(self.proxy.partitions);
             let watch = client.watch_partitions(name, [partition].into_iter()).await?;
             let holder = client.holder(name).await?.filter(|holder| !holder.is_lost);
             self.watch = Some(watch);
-            return Ok(holder.map(|holder| (holder.owner, holder.fencing_token, holder.info)));
+            return Ok(holder.map(Observed::from));
         };
         match watch.next().await {
             Ok(event) => {
                 let is_news =
                     event.resource == self.resource && matches!(event.kind, EventKind::Granted | EventKind::Updated);
-                Ok(is_news.then_some((event.owner, event.fencing_token, event.info)))
+                Ok(is_news.then_some(Observed {
+                    owner: event.owner,
+                    token: event.fencing_token,
+                    info: event.info,
+                }))
             }
             Err(ClientError::Compacted) => {
                 self.watch = None;

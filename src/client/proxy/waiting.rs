@@ -11,13 +11,14 @@ use crate::error::Overloaded;
 use crate::limits;
 use crate::lock::{Acquire, Command, Outcome, Request};
 
-/// The time after which a request is repeated: a third of its lease, within these bounds.
-const ATTEMPT_MIN: Duration = Duration::from_millis(300);
+/// A request is repeated after a third of its lease, or after this time.
 const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 /// The pause after a request that got no place.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The maximum lease of a place without a session. If this node fails, the place blocks others for at most this time.
 const PLACE_MS_MAX: u64 = 15_000;
+/// The minimum lease of such a place, so that it lasts until the next request.
+const PLACE_MS_MIN: u64 = 1_500;
 /// The maximum time for which the command that gives up a place is repeated.
 const GIVE_UP_MAX: Duration = Duration::from_mins(10);
 
@@ -57,7 +58,7 @@ impl Proxy {
     /// [`ClientError`] if a limit is reached, or if the cluster does not reply. `wanted` may hold the lock all the
     /// same.
     pub async fn wait_for_turn(&self, wanted: &Acquire, time: Duration) -> Result<(), ClientError> {
-        let ttl_ms = wanted.ttl_ms.min(PLACE_MS_MAX);
+        let ttl_ms = wanted.ttl_ms.clamp(PLACE_MS_MIN, PLACE_MS_MAX);
         let place = self.place(wanted.leave(), Duration::from_millis(ttl_ms))?;
         let waiting = self.wait_in_line(Acquire {
             ttl_ms,
@@ -76,10 +77,7 @@ impl Proxy {
     pub(super) fn place(&self, give_up: Command, lease: Duration) -> Result<Place, ClientError> {
         let full = |_| {
             let (what, limit) = ("the number of clients that wait at this node", limits::PLACES_KEPT_MAX);
-            ClientError::Overloaded {
-                timeout: Duration::ZERO,
-                last: Overloaded { what, limit }.to_string(),
-            }
+            ClientError::NotNow(Overloaded { what, limit }.to_string())
         };
         let permit = Arc::clone(&self.places).try_acquire_owned().map_err(full)?;
         Ok(Place {
@@ -93,7 +91,7 @@ impl Proxy {
     /// of the client, so that the other client can try another node.
     pub(super) async fn wait_in_line(&self, wanted: Acquire) -> Result<Outcome, ClientError> {
         let client = &self.client;
-        let attempt = Duration::from_millis(wanted.ttl_ms / 3).clamp(ATTEMPT_MIN, ATTEMPT_MAX);
+        let attempt = Duration::from_millis(wanted.ttl_ms / 3).min(ATTEMPT_MAX);
         let (request, mut replied) = (wanted.waiting().into(), client.now());
         loop {
             let answer = client.perform_waiting(&request, attempt, Duration::MAX).await;

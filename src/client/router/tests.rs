@@ -206,10 +206,10 @@ fn a_node_forwards_requests_to_a_leader_that_the_client_cannot_reach() {
         partitions: vec![crate::status::PartitionStatus::default()],
         ..NodeStatus::default()
     };
-    router.replied(&endpoint("b:1"), &status);
+    router.record_status(&endpoint("b:1"), &status);
     assert_eq!(route(&router).1, None, "b does not follow that leader any more");
     router.failed(&a, &endpoint("b:1"), &not_leader(1, Some("a:1")));
-    router.replied(&endpoint("a:1"), &status);
+    router.record_status(&endpoint("a:1"), &status);
     assert_eq!(route(&router).1, None);
     router.failed(&a, &endpoint("b:1"), &not_leader(1, Some("a:1")));
     assert_eq!(route(&router), ("a:1".to_owned(), None));

@@ -29,7 +29,8 @@ impl Table {
         self.holds.by_session.count(session) + self.waiters.by_session.count(session)
     }
 
-    /// Returns the request with the lease of its session; `None` if there is no such session, or if it wants itself.
+    /// Returns the request with the lease of its session; `None` if there is no such session, or if the lock is the
+    /// session itself.
     ///
     /// A new acquisition continues with the hold or the place that the session already has, and replaces its
     /// information: its client may be repeating a call at another node. After that, the `Unlock` with which the earlier

@@ -19,7 +19,7 @@ use super::{FRAMES_PATH, Forwarded, RawCodec, describe};
 use crate::clock::BoxFuture;
 use crate::env::{FrameHandler, Refusal};
 use crate::limits;
-use crate::server::Introduction;
+use crate::server::ConnectionState;
 use crate::wire::{FORWARDED_PATH, encode_refusal};
 
 /// A refusal as a gRPC status: encoded for the sender, and as text for users who inspect the traffic.
@@ -70,8 +70,8 @@ impl PeerService {
         let Some(forwarded) = self.forwarded.get().map(Arc::clone) else {
             return Status::unavailable("this node does not serve clients yet").into_http();
         };
-        if let Some(introduction) = request.extensions().get::<Introduction>() {
-            introduction.complete();
+        if let Some(connection) = request.extensions().get::<ConnectionState>() {
+            connection.introduce();
         }
         *request.uri_mut() = path;
         forwarded.answer(request).await
@@ -99,7 +99,11 @@ impl ClientStreamingService<Bytes> for FrameService {
 
     fn call(&mut self, request: Request<Streaming<Bytes>>) -> Self::Future {
         let mut service = self.clone();
-        let introduction = request.extensions().get::<Introduction>().cloned().unwrap_or_default();
+        let connection = request
+            .extensions()
+            .get::<ConnectionState>()
+            .cloned()
+            .unwrap_or_default();
         let mut frames = request.into_inner();
         Box::pin(async move {
             let mut stream = Stream {
@@ -118,7 +122,7 @@ impl ClientStreamingService<Bytes> for FrameService {
                     Some(frame) => {
                         stream.first.get_or_insert_with(|| frame.clone());
                         service.handler.receive(frame).map_err(|refusal| status_of(&refusal))?;
-                        introduction.complete();
+                        connection.introduce();
                     }
                     None => return Ok(Response::new(Bytes::new())),
                 }

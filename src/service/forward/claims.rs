@@ -28,7 +28,7 @@ struct Claim {
 
 impl Claims {
     /// Whether the caller must request the status of the other nodes now.
-    pub fn is_refresh_due(&mut self, now: Duration) -> bool {
+    pub fn try_start_refresh(&mut self, now: Duration) -> bool {
         let is_due = now >= self.next_refresh;
         if is_due {
             self.next_refresh = now + REFRESH_INTERVAL;
@@ -86,6 +86,6 @@ mod tests {
         }
         assert_eq!(claims.leader(PartitionId(0), VALID_FOR / 2), Some(NodeId(2)));
         assert_eq!(claims.leader(PartitionId(0), VALID_FOR), None);
-        assert!(claims.is_refresh_due(VALID_FOR) && !claims.is_refresh_due(VALID_FOR));
+        assert!(claims.try_start_refresh(VALID_FOR) && !claims.try_start_refresh(VALID_FOR));
     }
 }
