@@ -50,8 +50,8 @@ pub fn add(routes: Routes, entrance: &Arc<Entrance>, proxy: Proxy) -> Routes {
 pub fn not_served(path: &str) -> Option<Status> {
     path.starts_with("/etcdserverpb.").then(|| {
         Status::unimplemented(format!(
-            "this is kapu, which has no key-value store and does not serve {path}; use a client that calls etcd's \
-             services Lock, Lease and Election. `etcdctl lock` and Go's package concurrency do not"
+            "this is kapu, which has no key-value store and does not serve {path}; it serves etcd's services Lock, \
+             Lease and Election. In place of etcdctl, use `kapu lock`, `kapu elect` and `kapu status`"
         ))
     })
 }

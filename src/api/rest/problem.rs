@@ -161,7 +161,7 @@ impl From<Outcome> for Problem {
             ),
             Outcome::InvalidOwner => Self::new(
                 Kind::OtherHolder,
-                "no hold has this owner and this fencing token; if you held the lock, you have lost it",
+                "another owner or a later hold has the lock; if you held it, you have lost it",
             ),
             outcome => ClientError::unexpected(&outcome).into(),
         }
