@@ -29,7 +29,6 @@ mod garbage;
 #[path = "cluster/handover.rs"]
 mod handover;
 #[path = "cluster/harness.rs"]
-#[expect(dead_code, reason = "ci/endure uses more of it")]
 mod harness;
 #[path = "cluster/identity.rs"]
 mod identity;

@@ -12,10 +12,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::FutureExt;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt;
 use rustix::process::{Resource, getrlimit};
-use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::transport::server::Connected;
@@ -199,9 +199,18 @@ impl Connection {
                 tracing::debug!(%error, "cannot turn on TCP keep-alive");
             }
         }
-        let ready = || self.stream.ready(Interest::READABLE).now_or_never();
-        self.is_http1 == Some(true) && matches!(ready(), Some(Ok(ready)) if ready.is_read_closed())
+        self.is_http1 == Some(true) && is_closed(&self.stream)
     }
+}
+
+/// Whether the other side has closed a connection, also if unread bytes are left. Asks the system, because the runtime
+/// may read from a connection before it learns that.
+fn is_closed(stream: &TcpStream) -> bool {
+    #[cfg(target_os = "linux")]
+    let closed = PollFlags::RDHUP;
+    #[cfg(not(target_os = "linux"))]
+    let closed = PollFlags::HUP;
+    poll(&mut [PollFd::new(stream, closed)], Some(&Timespec::default())) == Ok(1)
 }
 
 fn probe_when_idle(stream: &TcpStream) -> rustix::io::Result<()> {

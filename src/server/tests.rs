@@ -64,19 +64,3 @@ async fn a_full_port_closes_new_connections_and_keeps_the_others() {
     let _fourth = TcpStream::connect(address).await.unwrap();
     assert!(connections.recv().await.is_some(), "a slot that is free again is used");
 }
-
-/// Symptom: a node that had hung executed an old unlock, whose client had taken the lock again through another node.
-#[tokio::test]
-async fn a_request_of_a_client_that_has_gone_is_not_read() {
-    let listener = bind("127.0.0.1:0").await.unwrap();
-    let mut gone = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-    gone.write_all(b"POST /v1/unlock HTTP/1.1\r\n\r\n").await.unwrap();
-    drop(gone);
-    let (accepted, mut connections) = mpsc::channel(8);
-    TokioSpawn.spawn(
-        "accept",
-        Box::pin(accept::accept(listener, Bounds::for_clients(2), accepted)),
-    );
-    let mut connection = connections.recv().await.unwrap().unwrap();
-    assert!(connection.read(&mut [0; 64]).await.is_err());
-}

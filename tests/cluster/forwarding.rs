@@ -3,6 +3,9 @@
 use futures_util::FutureExt;
 use kapu::client::Client;
 use kapu::lock::Outcome;
+use rustix::process::Signal;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::harness::Cluster;
 use crate::ledger::HELD;
@@ -77,4 +80,33 @@ async fn clients_of_one_node_use_all_partitions_while_others_fail() {
     }
     cluster.settled(third).await;
     at_first(&cluster, &["node", "remove", &second.to_string(), "--timeout", "60s"]).await;
+}
+
+/// Symptom: a node that had hung executed an old unlock, whose client had taken the lock again through another node.
+#[tokio::test]
+async fn a_node_that_has_hung_ignores_the_calls_of_clients_that_have_gone() {
+    let cluster = Cluster::start(1).await;
+    let (node, client) = (cluster.ids()[0], cluster.client().await);
+    lock_when_free(&client, &name("a"), &owner("me"), HELD).await;
+    cluster.signal(node, Signal::STOP);
+    until("the node hangs", async || {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", cluster.pid(node))).unwrap();
+        stat.contains(") T ").then_some(())
+    })
+    .await;
+    let body = r#"{"resource": "a", "owner": "me"}"#;
+    let call = format!(
+        "POST /v1/unlock HTTP/1.1\r\nHost: kapu\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let mut gone = TcpStream::connect(cluster.endpoint(node)).await.unwrap();
+    gone.write_all(call.as_bytes()).await.unwrap();
+    gone.shutdown().await.unwrap();
+    cluster.signal(node, Signal::CONT);
+    // The node closes the connection, which may be reported as an error.
+    let _ = gone.read_to_end(&mut Vec::new()).await;
+    assert_eq!(
+        client.request(unlock(&name("a"), &owner("me"))).await,
+        Ok(Outcome::Unlocked)
+    );
 }
