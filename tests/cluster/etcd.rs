@@ -11,8 +11,9 @@ use tokio::task::JoinSet;
 use tonic::Code;
 
 use crate::harness::Cluster;
+use crate::ledger::HELD;
 use crate::process::until;
-use crate::requests::{get, holder, name};
+use crate::requests::{get, holder, must_lock, name, owner};
 
 /// Names in all partitions.
 const NAMES: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
@@ -247,4 +248,25 @@ async fn waiting_calls_leave_streams_for_an_unlock() {
     }
     assert_eq!(code(client.lock("a", None).await), Code::ResourceExhausted);
     client.unlock(held.key()).await.unwrap();
+}
+
+/// Symptom, in the simulation: a call was cancelled while it opened a session. That session ended early, and the next
+/// keep-alive ended the whole lease.
+#[tokio::test]
+async fn a_link_that_never_became_ready_does_not_end_its_lease() {
+    let cluster = Cluster::start(1).await;
+    let (own, mut client) = (cluster.client().await, connect(&cluster, NodeId(1)).await);
+    client
+        .lease_grant(600, Some(LeaseGrantOptions::new().with_id(4)))
+        .await
+        .unwrap();
+    let home = ".session/0/lease/0000000000000004";
+    must_lock(&own, &name(&format!("{home}/1")), &owner(home), HELD).await;
+    client.lease_keep_alive(4).await.unwrap();
+    assert!(holder(&own, &name(".session/1/lease/0000000000000004")).await.is_some());
+    for name in NAMES {
+        lock(client.clone(), name, 4).await.unwrap();
+    }
+    client.lease_revoke(4).await.unwrap();
+    assert_eq!(own.list("").await.unwrap().next().await, Ok(None));
 }

@@ -6,7 +6,7 @@
 //! | lock | partition | owner | information |
 //! |---|---|---|---|
 //! | `.session/2/lease/ID` | 2, the home | `lease ID in 2` | the ttl in milliseconds, followed by ` closing` during a revocation |
-//! | `.session/2/lease/ID/5` | 2 | `.session/2/lease/ID` | the token of the session in 5, later followed by ` ready` |
+//! | `.session/2/lease/ID/5` | 2 | `.session/2/lease/ID` | the token of the session in 5, when the link is *ready* |
 //! | `.session/5/lease/ID` | 5 | `lease ID in 5` | |
 //! | `orders/42` | 5 | `.session/5/lease/ID` | |
 //!
@@ -14,6 +14,9 @@
 //! renews the home session, then reads the links, and succeeds only if it has renewed all their sessions. A new session
 //! is first linked, and then renewed to what is left of the home session. So a concurrent keep-alive finds the link, or
 //! the new session gets its time. Only then is the link ready, and only a session with a ready link takes locks.
+//!
+//! A session whose link is not ready may have missed a keep-alive, if the call that opened it was cancelled. It has had
+//! no locks, so the next keep-alive creates it again.
 //!
 //! **No lock outlives a revocation.** A revocation marks the home session, then reads the links. A new session is
 //! linked, and then the mark is read. So at least one of the two closes that session.
@@ -30,7 +33,7 @@ use crate::client::ClientError;
 use crate::limits;
 use crate::lock::{Acquire, Command, HoldId, ListRange, Listed, Outcome, Request};
 use crate::types::{AcquisitionId, FencingToken, Info, Owner, PartitionId, Resource, SESSION_PREFIX, check_ttl};
-use records::{Home, Link};
+use records::{Home, decode_link, encode_link};
 
 /// Identifies a lease. Its home partition is this number modulo the number of partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,6 +92,13 @@ struct Session {
     token: FencingToken,
 }
 
+/// The links of a lease.
+#[derive(Default)]
+struct Links {
+    ready: Vec<Session>,
+    unready: Vec<PartitionId>,
+}
+
 /// All methods fail with a [`ClientError`] if a partition does not reply in time, or if a limit is reached.
 impl Proxy {
     /// Creates a lease with a random id, which is positive as a signed number.
@@ -134,10 +144,10 @@ impl Proxy {
         let Some(mut lease) = self.lease(id).await? else {
             return Ok(None);
         };
-        let Some(others) = self.linked(id, lease.home).await? else {
+        let Some(links) = self.links(id, lease.home).await? else {
             return Ok(None);
         };
-        for other in others {
+        for other in links.ready {
             let holder = self.client.holder(id.session(other.partition).as_str()).await?;
             let holder = holder.filter(|holder| holder.fencing_token == other.token);
             lease.expires_in_ms = holder.map_or(0, |holder| holder.expires_in_ms.min(lease.expires_in_ms));
@@ -171,10 +181,21 @@ impl Proxy {
         if !self.renew(id, home, ttl_ms).await? {
             return Ok(None);
         }
-        let Some(others) = self.linked(id, home).await? else {
+        let mut links = self.links(id, home).await?;
+        if let Some(Links { unready, .. }) = links.take_if(|links| !links.unready.is_empty()) {
+            try_join_all(
+                unready
+                    .iter()
+                    .map(|partition| self.create(id, home, *partition, ttl_ms)),
+            )
+            .await?;
+            // One of them may have become ready meanwhile, with a session that has ended since.
+            links = self.links(id, home).await?;
+        }
+        let Some(Links { ready, .. }) = links else {
             return Ok(None);
         };
-        let renewed = try_join_all(others.iter().map(|other| self.renew(id, *other, ttl_ms))).await?;
+        let renewed = try_join_all(ready.iter().map(|other| self.renew(id, *other, ttl_ms))).await?;
         if lease.is_closing || renewed.contains(&false) {
             self.close_all(id, &lease).await?;
             return Ok(None);
@@ -251,7 +272,7 @@ impl Proxy {
         lease: &LeaseStatus,
         count_max: usize,
     ) -> Result<Vec<(Resource, FencingToken)>, ClientError> {
-        let (mut holds, mut sessions) = (Vec::new(), self.linked(id, lease.home).await?.unwrap_or_default());
+        let (mut holds, mut sessions) = (Vec::new(), self.links(id, lease.home).await?.unwrap_or_default().ready);
         sessions.push(lease.home);
         for Session { partition, .. } in sessions {
             let owner = id.lock_owner(partition);
@@ -269,55 +290,56 @@ impl Proxy {
     /// Concurrent calls send the same requests, so each of them can complete the work of another one.
     async fn open(&self, id: LeaseId, partition: PartitionId) -> Result<bool, ClientError> {
         let link = Resource::new(&format!("{}/{partition}", id.session(self.home(id))))?;
-        let known = self.client.holder(link.as_str()).await?;
-        if known
-            .and_then(|link| Link::decode(&link.info))
-            .is_some_and(|link| link.is_ready)
-        {
+        if self.linked_token(&link).await?.is_some() {
             return Ok(true);
         }
-        let Some(lease) = self.lease(id).await? else {
+        let Some(LeaseStatus {
+            home, expires_in_ms, ..
+        }) = self.lease(id).await?
+        else {
             return Ok(false);
         };
-        let session = self.create(id, &lease, partition).await?;
-        let info = |is_ready| {
-            Link {
-                token: session.token,
-                is_ready,
-            }
-            .encode()
+        // A partition that refuses the session gets no link, so it cannot fail the keep-alives.
+        self.create(id, home, partition, expires_in_ms).await?;
+        let wanted = Acquire::new(
+            link.clone(),
+            id.lock_owner(home.partition),
+            limits::TTL_MS_MAX,
+            AcquisitionId::default(),
+        );
+        let Some((link_token, left_ms)) = granted(&self.command(Command::Lock(wanted)).await?)? else {
+            self.close_other(id, home, partition).await?;
+            return Ok(false);
         };
-        let wanted = Acquire {
-            info: info(false),
-            ..Acquire::new(
-                link.clone(),
-                id.lock_owner(lease.home.partition),
-                lease.ttl_ms,
-                AcquisitionId::default(),
-            )
-        };
-        let linked = granted(&self.command(Command::Lock(wanted)).await?)?;
+        let session = self.create(id, home, partition, left_ms).await?;
         // A revocation may have read the links before this one was added.
-        let is_open = |now: LeaseStatus| now.home.token == lease.home.token && !now.is_closing;
+        let is_open = |now: LeaseStatus| now.home.token == home.token && !now.is_closing;
         if !self.lease(id).await?.is_some_and(is_open) {
-            self.close(id, session).await?;
+            self.close_other(id, home, partition).await?;
             return Ok(false);
         }
-        let Some((link_token, left_ms)) = linked else {
-            return Ok(false);
-        };
-        // If the link names an earlier session, that one has ended, and the lease with it.
-        let known = self.client.holder(link.as_str()).await?;
-        let is_linked = known.and_then(|link| Some(Link::decode(&link.info)?.token)) == Some(session.token);
-        if !is_linked || !self.renew(id, session, left_ms).await? {
-            return Ok(false);
+        match self.linked_token(&link).await? {
+            // If the link names another session, that one has ended, and the lease with it.
+            Some(token) => Ok(token == session.token),
+            None => self.set_info(id, link, link_token, encode_link(session.token)).await,
         }
-        self.set_info(id, link, link_token, info(true)).await
     }
 
-    /// Creates the session of a lease in another partition than its home, or returns the one that exists.
-    async fn create(&self, id: LeaseId, lease: &LeaseStatus, partition: PartitionId) -> Result<Session, ClientError> {
-        let (ttl_ms, acquisition) = (valid_ttl(lease.expires_in_ms), AcquisitionId(lease.home.token.0));
+    /// The token of the session of a link, if that is ready.
+    async fn linked_token(&self, link: &Resource) -> Result<Option<FencingToken>, ClientError> {
+        let holder = self.client.holder(link.as_str()).await?;
+        Ok(holder.and_then(|holder| decode_link(&holder.info)))
+    }
+
+    /// Creates the session of a lease in another partition than its home, or renews the one that exists.
+    async fn create(
+        &self,
+        id: LeaseId,
+        home: Session,
+        partition: PartitionId,
+        ttl_ms: u64,
+    ) -> Result<Session, ClientError> {
+        let (ttl_ms, acquisition) = (valid_ttl(ttl_ms), AcquisitionId(home.token.0));
         let wanted = Acquire::new(id.session(partition), id.session_owner(partition), ttl_ms, acquisition);
         match granted(&self.command(Command::Lock(wanted)).await?)? {
             Some((token, _)) => Ok(Session { partition, token }),
@@ -327,29 +349,30 @@ impl Proxy {
         }
     }
 
-    /// The sessions that `home` has links to. `None` if it has ended, because its links have ended with it.
-    async fn linked(&self, id: LeaseId, home: Session) -> Result<Option<Vec<Session>>, ClientError> {
-        let mut sessions = Vec::new();
+    /// The links of `home`. `None` if it has ended, because its links have ended with it.
+    async fn links(&self, id: LeaseId, home: Session) -> Result<Option<Links>, ClientError> {
+        let (mut links, mut found) = (Links::default(), Vec::new());
         if self.partitions == 1 {
-            return Ok(Some(sessions));
+            return Ok(Some(links));
         }
         let select = |link: Listed| {
             let partition = PartitionId(link.resource.as_str().rsplit_once('/')?.1.parse().ok()?);
-            Link::decode(&link.holder.info).map(|Link { token, .. }| Session { partition, token })
+            Some((partition, decode_link(&link.holder.info)))
         };
         let prefix = format!("{}/", id.session(home.partition));
-        self.scan(
-            home.partition,
-            prefix,
-            select,
-            (&mut sessions, self.partitions as usize),
-        )
-        .await?;
+        self.scan(home.partition, prefix, select, (&mut found, self.partitions as usize))
+            .await?;
+        for (partition, token) in found {
+            match token {
+                Some(token) => links.ready.push(Session { partition, token }),
+                None => links.unready.push(partition),
+            }
+        }
         let is_complete = self
             .lease(id)
             .await?
             .is_some_and(|lease| lease.home.token == home.token);
-        Ok(is_complete.then_some(sessions))
+        Ok(is_complete.then_some(links))
     }
 
     /// Returns false if the session has ended.
@@ -379,17 +402,20 @@ impl Proxy {
             };
             self.command(mark).await?;
         }
-        let others = self.linked(id, home).await?.unwrap_or_default();
-        try_join_all(others.iter().map(|other| self.close(id, *other))).await?;
-        self.close(id, home).await
+        let Links { ready, unready } = self.links(id, home).await?.unwrap_or_default();
+        let mut others = unready;
+        others.extend(ready.iter().map(|session| session.partition));
+        try_join_all(others.iter().map(|other| self.close_other(id, home, *other))).await?;
+        self.close(id, home.partition, HoldId::Token(home.token)).await
     }
 
-    async fn close(&self, id: LeaseId, session: Session) -> Result<(), ClientError> {
-        let (resource, owner, hold) = (
-            id.session(session.partition),
-            id.session_owner(session.partition),
-            HoldId::Token(session.token),
-        );
+    async fn close_other(&self, id: LeaseId, home: Session, partition: PartitionId) -> Result<(), ClientError> {
+        self.close(id, partition, HoldId::Acquisition(AcquisitionId(home.token.0)))
+            .await
+    }
+
+    async fn close(&self, id: LeaseId, partition: PartitionId, hold: HoldId) -> Result<(), ClientError> {
+        let (resource, owner) = (id.session(partition), id.session_owner(partition));
         self.command(Command::Unlock { resource, owner, hold }).await.map(drop)
     }
 

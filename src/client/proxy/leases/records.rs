@@ -5,7 +5,6 @@
 use crate::types::{FencingToken, Info, check_ttl};
 
 const CLOSING: &str = " closing";
-const READY: &str = " ready";
 
 /// The information of a home session.
 #[derive(Debug, PartialEq, Eq)]
@@ -17,45 +16,24 @@ pub struct Home {
 
 impl Home {
     pub fn encode(&self) -> Info {
-        encode(self.ttl_ms, self.is_closing.then_some(CLOSING))
+        let mark = if self.is_closing { CLOSING } else { "" };
+        Info::new(&format!("{}{mark}", self.ttl_ms)).expect("it is short")
     }
 
     pub fn decode(info: &Info) -> Option<Self> {
-        let (ttl_ms, is_closing) = decode(info, CLOSING)?;
-        check_ttl(ttl_ms).ok().map(|ttl_ms| Self { ttl_ms, is_closing })
+        let ttl_ms = check_ttl(info.as_str().trim_end_matches(CLOSING).parse().ok()?).ok()?;
+        let is_closing = info.as_str().ends_with(CLOSING);
+        Some(Self { ttl_ms, is_closing })
     }
 }
 
-/// The information of a link.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Link {
-    /// The token of the linked session.
-    pub token: FencingToken,
-    /// That session may take locks.
-    pub is_ready: bool,
+/// The information of a link that is ready: the token of its session.
+pub fn encode_link(token: FencingToken) -> Info {
+    Info::new(&token.to_string()).expect("it is short")
 }
 
-impl Link {
-    pub fn encode(&self) -> Info {
-        encode(self.token.0, self.is_ready.then_some(READY))
-    }
-
-    pub fn decode(info: &Info) -> Option<Self> {
-        let (token, is_ready) = decode(info, READY)?;
-        Some(Self {
-            token: FencingToken(token),
-            is_ready,
-        })
-    }
-}
-
-fn encode(number: u64, mark: Option<&str>) -> Info {
-    Info::new(&format!("{number}{}", mark.unwrap_or_default())).expect("it is short")
-}
-
-fn decode(info: &Info, mark: &str) -> Option<(u64, bool)> {
-    let text = info.as_str();
-    Some((text.trim_end_matches(mark).parse().ok()?, text.ends_with(mark)))
+pub fn decode_link(info: &Info) -> Option<FencingToken> {
+    info.as_str().parse().ok().map(FencingToken)
 }
 
 #[cfg(test)]
@@ -69,13 +47,9 @@ mod tests {
             let home = Home { ttl_ms: 7, is_closing };
             assert_eq!((home.encode(), Home::decode(&info(text))), (info(text), Some(home)));
         }
-        for (text, is_ready) in [("7", false), ("7 ready", true)] {
-            let link = Link {
-                token: FencingToken(7),
-                is_ready,
-            };
-            assert_eq!((link.encode(), Link::decode(&info(text))), (info(text), Some(link)));
-        }
+        assert_eq!(encode_link(FencingToken(7)), info("7"));
+        assert_eq!(decode_link(&info("7")), Some(FencingToken(7)));
+        assert_eq!(decode_link(&info("")), None);
         assert_eq!(Home::decode(&info("0")), None);
     }
 }
