@@ -59,9 +59,10 @@ impl<'e> History<'e> {
         operations.sort_by_key(|operation| operation.call_ns);
         let mut history = Self::default();
         let mut numbers = BTreeMap::new();
-        for operation in operations {
+        for &operation in &operations {
             let owner = match operation.outcome {
                 Seen::Refused => continue,
+                Seen::InvalidOwner if may_name_earlier_hold(operation, &operations) => continue,
                 Seen::Got => operation.holder.as_deref().unwrap_or_default(),
                 _ => operation.owner.as_str(),
             };
@@ -121,6 +122,42 @@ impl<'e> History<'e> {
     }
 }
 
+/// Whether the owner of a refused command had a hold before it, and was seen with a later one. A delayed attempt can
+/// create such a hold, and a command with the token of the first one is then refused. The model knows only owners.
+fn may_name_earlier_hold(refused: &Operation, all: &[&Operation]) -> bool {
+    let earlier = &all[..all.partition_point(|other| other.call_ns < refused.call_ns)];
+    let grant = earlier
+        .iter()
+        .rfind(|other| other.outcome == Seen::Locked && other.owner == refused.owner);
+    grant.is_some_and(|grant| {
+        all.iter()
+            .any(|other| other.token > grant.token && other.holder.as_ref() == Some(&refused.owner))
+    })
+}
+
 fn index(owner: OwnerId) -> usize {
     usize::try_from(owner).expect("a number of 32 bits")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checkers::samples::operation;
+
+    #[test]
+    fn a_refusal_is_left_out_only_if_its_owner_had_two_holds() {
+        let grant = Operation {
+            token: Some(1),
+            ..operation(Op::TryLock, "a", (1, 2), Seen::Locked)
+        };
+        let refused = operation(Op::Unlock, "a", (3, 4), Seen::InvalidOwner);
+        for (holder, token, expected) in [("a", 2, true), ("a", 1, false), ("b", 2, false)] {
+            let seen = Operation {
+                token: Some(token),
+                holder: Some(holder.to_owned()),
+                ..operation(Op::Get, "", (5, 6), Seen::Got)
+            };
+            assert_eq!(may_name_earlier_hold(&refused, &[&grant, &refused, &seen]), expected);
+        }
+    }
 }
