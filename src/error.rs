@@ -48,12 +48,26 @@ pub struct Overloaded {
     pub limit: usize,
 }
 
+/// Why a node refuses a client. The text is for the user of that client, and never contains a secret.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Denied {
+    /// The node does not know the client.
+    #[error("{0}")]
+    Unauthenticated(String),
+    /// The node knows the client, which lacks the permission.
+    #[error("{0}")]
+    Forbidden(String),
+}
+
 /// Why a request has no outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// Definite: the request is invalid.
     #[error("invalid input: {0}")]
     InvalidInput(#[from] InvalidInput),
+    /// Definite: the client is not known, or lacks the permission.
+    #[error(transparent)]
+    Denied(#[from] Denied),
     /// Definite: another node is the leader of the partition, or there is none at the moment.
     #[error(transparent)]
     NotLeader(#[from] NotLeader),
@@ -88,7 +102,7 @@ impl RequestError {
     /// Whether the same request of the same owner may succeed if it is sent again, to this node or another.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
-        !matches!(self, Self::InvalidInput(_) | Self::Full(_))
+        !matches!(self, Self::InvalidInput(_) | Self::Full(_) | Self::Denied(_))
     }
 }
 
@@ -125,6 +139,16 @@ pub enum CallError {
 }
 
 impl CallError {
+    /// The reason, if the node and the client do not accept each other. Other nodes may still accept the client: this
+    /// one may have old files, or belong to another cluster.
+    #[must_use]
+    pub const fn unauthenticated(&self) -> Option<&Denied> {
+        match self {
+            Self::Request(RequestError::Denied(denied @ Denied::Unauthenticated(_))) => Some(denied),
+            _ => None,
+        }
+    }
+
     /// Why there is no outcome, without the endpoint.
     #[must_use]
     pub fn reason(&self) -> String {
@@ -221,6 +245,9 @@ pub enum AdminError {
     /// Definite: the request cannot be executed.
     #[error("{0}")]
     Refused(String),
+    /// Definite: the client is not known, or lacks the permission.
+    #[error(transparent)]
+    Denied(#[from] Denied),
     /// Definite: the node is unreachable or stopping. Send the request to another node.
     #[error("{0}")]
     Unreachable(String),
@@ -233,6 +260,6 @@ impl AdminError {
     /// Whether the same request may succeed if it is sent again, to this node or another.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
-        !matches!(self, Self::NoPartition(..) | Self::Refused(_))
+        !matches!(self, Self::NoPartition(..) | Self::Refused(_) | Self::Denied(_))
     }
 }

@@ -22,7 +22,7 @@ pub use shared::SharedHybridClock;
 /// The number of bits of the counter.
 const COUNTER_BITS: u32 = 16;
 /// The last millisecond that RFC 3339 can express.
-const YEAR_9999_END_MS: u64 = 253_402_300_799_999;
+pub(crate) const YEAR_9999_END_MS: u64 = 253_402_300_799_999;
 
 /// A hybrid timestamp: 48 bits of milliseconds since the Unix epoch, then 16 bits of a counter within the millisecond.
 ///

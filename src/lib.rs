@@ -35,9 +35,10 @@
 //! | `client` | the client above |
 //! | `node` | the module `node`: replicates your own state machine, in your process |
 //! | `api` | the port for clients: gRPC, REST, and the protocols of etcd and Kahuna |
+//! | `discovery` | finds the nodes of a cluster by DNS, multicast or a registry |
 //! | `cli` | the command `kapu` |
 //!
-//! All of them are on by default. A program that only takes locks needs less:
+//! All of them are on by default; `dns-srv` and `sqlite` are not. A program that only takes locks needs less:
 //!
 //! ```toml
 //! # The folder of your clone. Or use `git = "..."` with the address at which you found this repository.
@@ -65,15 +66,20 @@ pub mod limits;
 #[doc(hidden)]
 pub mod machine;
 
+#[cfg(feature = "node")]
+pub mod audit;
 #[doc(hidden)]
 pub mod lock;
 #[doc(hidden)]
 pub mod map;
 #[doc(hidden)]
 pub mod raft;
+pub mod security;
 
 #[doc(hidden)]
 pub mod admin;
+#[cfg(feature = "discovery")]
+pub mod discovery;
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod events;
@@ -126,3 +132,8 @@ pub struct ClientsPage;
 #[cfg(doctest)]
 #[doc = include_str!("../COMPATIBILITY.md")]
 pub struct CompatibilityPage;
+
+/// And in this one.
+#[cfg(doctest)]
+#[doc = include_str!("../SECURITY.md")]
+pub struct SecurityPage;

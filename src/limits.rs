@@ -10,6 +10,8 @@ use std::time::Duration;
 pub const RESOURCE_BYTES_MAX: usize = 1024;
 /// The maximum length of an owner, in bytes.
 pub const OWNER_BYTES_MAX: usize = 256;
+/// The maximum length of an identity, in bytes. The common name of a certificate has the same limit.
+pub const IDENTITY_BYTES_MAX: usize = 64;
 /// The maximum length of the information that an owner gives about itself, in bytes.
 pub const INFO_BYTES_MAX: usize = 4 * 1024;
 /// The maximum number of holders of one lock. If it is reached, further ones wait in its line.
@@ -82,6 +84,8 @@ pub const FAST_WRITES_MIN: u32 = 8;
 pub const THREADS_MAX: usize = 256;
 /// The maximum size of the log lines that wait until they are written to stderr, in bytes.
 pub const STDERR_BYTES_MAX: usize = 1024 * 1024;
+/// The same for the audit log: some seconds of full load.
+pub const AUDIT_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The minimum lease of a lock for a command, in milliseconds. A shorter one could end before the command has started.
 pub const COMMAND_TTL_MS_MIN: u64 = 100;
 /// The maximum duration on the command line, in milliseconds: 24 hours, as for a lease.
@@ -248,6 +252,8 @@ pub const ENDPOINT_BYTES_MAX: usize = 259;
 
 /// The maximum size of a frame between nodes, in bytes.
 pub const FRAME_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The same in JSON, where a byte of a payload may take three.
+pub const JSON_FRAME_BYTES_MAX: usize = 4 * FRAME_BYTES_MAX;
 /// The maximum number of messages in one frame.
 pub const FRAME_MESSAGES_MAX: usize = 8 * 1024;
 /// The maximum length of a node's address, in bytes.
@@ -292,6 +298,20 @@ pub const PEER_CONNECTIONS_MAX: usize = 64;
 pub const DESCRIPTORS_RESERVED: usize = 2 * PEER_CONNECTIONS_MAX;
 /// The maximum time in which a new connection must start HTTP, in milliseconds. After that it is closed.
 pub const CONNECTION_START_MS: u64 = 5000;
+/// The maximum time for a TCP connection to a node. With TLS, the handshake gets the same time again.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of TLS handshakes of a port that compute before other tasks get their turn.
+pub const HANDSHAKES_MAX: usize = 8;
+/// A full port closes one of that many of its oldest connections that are not authenticated yet.
+pub const EVICTION_CANDIDATES_MAX: usize = PEER_CONNECTIONS_MAX;
+/// How long a connection may stay open after its certificate has expired.
+pub const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The maximum size of a file with certificates, keys or identities, in bytes.
+pub const SECURITY_FILE_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The maximum number of addresses that one method of discovery returns.
+pub const DISCOVERED_MAX: usize = 256;
+/// The maximum size of a reply of a service registry, in bytes.
+pub const REGISTRY_REPLY_BYTES_MAX: usize = DISCOVERED_MAX * 4096;
 /// The maximum number of open streams and unary calls of one client connection. Above it they wait at the client.
 pub const CONNECTION_STREAMS_MAX: u32 = 4 * 1024;
 /// The maximum number of etcd's calls that wait on one connection: `Lock`, `Campaign` and `Observe`. Above it they are

@@ -65,6 +65,7 @@ pub trait StateEvent: Any + Send + Sync + fmt::Debug {
 pub struct Outbox {
     is_discarding: bool,
     keeps_events: bool,
+    at_ms: u64,
     answers: Vec<(Ticket, Answer)>,
     waiting: Vec<(Ticket, Bytes)>,
     events: Vec<Arc<dyn StateEvent>>,
@@ -78,6 +79,7 @@ impl Outbox {
         Self {
             is_discarding: true,
             keeps_events: false,
+            at_ms: 0,
             answers: Vec::new(),
             waiting: Vec::new(),
             events: Vec::new(),
@@ -89,6 +91,19 @@ impl Outbox {
     #[must_use]
     pub fn with_events(self, keeps_events: bool) -> Self {
         Self { keeps_events, ..self }
+    }
+
+    /// The same outbox, for an entry that its leader has created at this time.
+    #[must_use]
+    pub fn with_time(self, at_ms: u64) -> Self {
+        Self { at_ms, ..self }
+    }
+
+    /// The time of the entry in milliseconds since the Unix epoch, or zero. It is equal on all replicas. Use it only
+    /// for display: it comes from a wall clock.
+    #[must_use]
+    pub const fn at_ms(&self) -> u64 {
+        self.at_ms
     }
 
     /// Whether somebody may watch. If not, a state machine need not create events.

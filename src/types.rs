@@ -4,6 +4,7 @@
 //! reads no clock and uses no random numbers.
 
 mod checks;
+mod owner;
 mod session;
 
 use std::borrow::Borrow;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 
 use crate::limits;
 pub use checks::{check_lock_delay, check_permits, check_prefix, check_ttl};
+pub use owner::{Identity, Owner};
 pub use session::SESSION_PREFIX;
 
 /// Declares a type for a number: ordered, hashable, and displayed as the plain number.
@@ -251,11 +253,6 @@ impl LogTime {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Resource(Arc<str>);
 
-/// The owner of a lock: 1 to [`limits::OWNER_BYTES_MAX`] opaque bytes. By default, clients use a new one for each
-/// acquisition.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Owner(Arc<[u8]>);
-
 /// What an owner tells others about itself, such as its host and its command: up to [`limits::INFO_BYTES_MAX`] bytes of
 /// text. Empty if it tells nothing.
 ///
@@ -278,6 +275,9 @@ pub enum InvalidInput {
     /// The owner is too long.
     #[error("the owner has {0} bytes; the limit is {max}", max = limits::OWNER_BYTES_MAX)]
     LongOwner(usize),
+    /// The name of an identity is invalid.
+    #[error("an identity has at most {max} bytes, and no slash or control character", max = limits::IDENTITY_BYTES_MAX)]
+    BadIdentity,
     /// The ttl is outside of the limits.
     #[error("the ttl is {0} ms; give {min} to {max} ms", min = limits::TTL_MS_MIN, max = limits::TTL_MS_MAX)]
     BadTtl(u64),
@@ -369,42 +369,6 @@ impl Borrow<str> for Resource {
 impl fmt::Display for Resource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
-    }
-}
-
-impl Owner {
-    /// Validates an owner.
-    ///
-    /// # Errors
-    /// [`InvalidInput`] if it is empty or too long.
-    pub fn new(bytes: &[u8]) -> Result<Self, InvalidInput> {
-        match bytes.len() {
-            0 => Err(InvalidInput::EmptyOwner),
-            n if n > limits::OWNER_BYTES_MAX => Err(InvalidInput::LongOwner(n)),
-            _ => Ok(Self(bytes.into())),
-        }
-    }
-
-    /// The bytes.
-    #[must_use]
-    pub fn as_bytes(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-/// Displays the owner as text if it is printable UTF-8, and otherwise in hexadecimal.
-impl fmt::Display for Owner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match std::str::from_utf8(&self.0) {
-            Ok(text) if !text.chars().any(char::is_control) => f.write_str(text),
-            _ => self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}")),
-        }
-    }
-}
-
-impl fmt::Debug for Owner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Owner({self})")
     }
 }
 

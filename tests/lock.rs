@@ -12,7 +12,7 @@ use std::error::Error;
 use goldenscript::{ArgumentConsumer, Command as Line};
 use kapu::lock::{Acquire, Command, Event, HoldId, Holder, ListRange, Listed, Outcome, Query, Succession, Table};
 use kapu::machine::Ticket;
-use kapu::types::{AcquisitionId, FencingToken, Index, Info, LogTime, Owner, PartitionId, Permits, Resource};
+use kapu::types::{AcquisitionId, FencingToken, Identity, Index, Info, LogTime, Owner, PartitionId, Permits, Resource};
 
 type Answer = Result<String, Box<dyn Error>>;
 
@@ -235,7 +235,11 @@ impl Script {
             let (name, token) = hold.value.split_once('/').ok_or("write NAME/TOKEN")?;
             holds.push((Resource::new(name)?, FencingToken(token.parse()?)));
         }
-        let command = Command::KeepAlive { holds, ttl_ms };
+        let command = Command::KeepAlive {
+            holds,
+            ttl_ms,
+            by: Identity::default(),
+        };
         let outcome = self.table.apply(LogTime(self.now), Ticket::default(), &command);
         Ok(describe(&outcome.ok_or("a renewal never waits")?) + &self.later())
     }
@@ -246,6 +250,7 @@ impl Script {
             resource: Resource::new(positional(args)?)?,
             fencing_token: FencingToken(positional(args)?.parse()?),
             skips_delay: args.lookup_parse("skips_delay")?.unwrap_or_default(),
+            by: Identity::default(),
         };
         let outcome = self.table.apply(LogTime(self.now), Ticket::default(), &command);
         Ok(describe(&outcome.ok_or("a release never waits")?) + &self.later())

@@ -25,6 +25,13 @@ const ETCD_PACKAGES: [&str; 4] = ["mvccpb", "etcdserverpb", "v3lockpb", "v3elect
 /// These are rarely present, and would make each reply three times as large.
 const BOXED: [&str; 3] = ["kept_alive", "listed", "watched"];
 
+/// The messages between nodes, which also have a form in JSON, and their fields with bytes.
+const JSON: &str = "Frame Greeting Refusal PartitionMessage Position PreVote PreVoteResponse Vote VoteResponse Append \
+    Entry AppendResponse AppendRejected Heartbeat HeartbeatResponse TimeoutNow Snapshot SnapshotRequest SnapshotRows \
+    SnapshotRow SnapshotEnd";
+const JSON_BYTES: &str =
+    "Entry.payload SnapshotRequest.after SnapshotRows.after SnapshotRow.key SnapshotRow.value SnapshotEnd.membership";
+
 fn main() -> Result<()> {
     for (path, content) in generate()? {
         fs::write(proto().join(path), content)?;
@@ -45,7 +52,7 @@ fn generate() -> Result<[(&'static str, Vec<u8>); 4]> {
     let own = BOXED.into_iter().fold(builder(), |builder, field| {
         builder.boxed(format!(".kapu.v1.LockReply.{field}"))
     });
-    own.compile_fds(protox::compile(PUBLIC.iter().chain(&INTERNAL), [proto()])?)?;
+    with_json(own).compile_fds(protox::compile(PUBLIC.iter().chain(&INTERNAL), [proto()])?)?;
     builder()
         .build_client(false)
         .compile_fds(protox::compile(FOREIGN, [proto()])?)?;
@@ -60,6 +67,21 @@ fn generate() -> Result<[(&'static str, Vec<u8>); 4]> {
         ("etcd/generated.rs", etcd.into()),
         ("generated.binpb", descriptors()?),
     ])
+}
+
+fn with_json(mut builder: tonic_prost_build::Builder) -> tonic_prost_build::Builder {
+    let for_nodes = |attribute| format!("#[cfg_attr(feature = \"node\", {attribute})]");
+    for message in JSON.split(' ') {
+        let derive = "derive(serde::Serialize, serde::Deserialize), serde(rename_all = \"snake_case\")";
+        builder = builder.type_attribute(format!(".kapu.v1.{message}"), for_nodes(derive));
+    }
+    for field in JSON_BYTES.split(' ') {
+        builder = builder.field_attribute(
+            format!(".kapu.v1.{field}"),
+            for_nodes("serde(with = \"super::json::text\")"),
+        );
+    }
+    builder
 }
 
 /// The description of the services for clients, for gRPC reflection.

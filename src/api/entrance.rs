@@ -1,21 +1,23 @@
-//! The place where the requests of all protocols enter the node.
+//! The place where the requests of all protocols enter the node, and where permissions are checked.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
-use tokio::sync::watch;
 use tonic::Status;
 
-use super::forced::{Pipelines, Port};
-use super::{Backend, Options};
-use crate::admin::AdminCaller;
+use super::audit;
+use super::forced::Notices;
+use super::port::Port;
+use super::sender::Sender;
+use crate::admin::{AdminCaller, AdminReply, AdminRequest};
 use crate::client::proxy::Proxy;
 use crate::client::{CallOptions, Caller, Client, ClientEnv, ClientError};
 use crate::clock::{BoxFuture, SystemClock};
 use crate::config::CLIENT_ADDRESS_DEFAULT;
-use crate::error::{CallError, NotLeader, RequestError};
+use crate::error::{AdminError, CallError, NotLeader, RequestError};
 use crate::lock::{Command, ForcedRelease, Outcome, Request};
 use crate::service::OutcomeCallback;
 use crate::status::NodeStatus;
@@ -32,16 +34,11 @@ const STOPPING: &str = "this node is stopping; repeat the call at another node";
 /// The replies of a gRPC stream.
 pub type Replies<T> = BoxStream<'static, Result<T, Status>>;
 
-/// What the protocols of one port share.
+/// The node, as the sender of one call may use it. It is in the extensions of the call. Cheap to clone.
 #[derive(Clone)]
 pub struct Entrance {
-    pub backend: Arc<dyn Backend>,
-    pub pipelines: Arc<Pipelines>,
-    pub port: Port,
-    pub node: NodeId,
-    pub partitions: u32,
-    /// Its sender is dropped when the node stops.
-    pub running: watch::Receiver<()>,
+    port: Arc<Port>,
+    sender: Arc<Sender>,
 }
 
 /// An outcome, and where it comes from.
@@ -52,68 +49,123 @@ pub struct Answered {
 }
 
 impl Entrance {
-    /// The entrance of the port for clients.
-    pub fn new(backend: Arc<dyn Backend>, running: watch::Receiver<()>) -> Self {
+    pub fn new(port: Arc<Port>, sender: Sender) -> Self {
         Self {
-            node: backend.status().node_id,
-            partitions: backend.partitions(),
-            backend,
-            pipelines: Arc::default(),
-            port: Port::Clients,
-            running,
+            port,
+            sender: Arc::new(sender),
         }
     }
 
+    /// The entrance of a gRPC call.
+    pub fn of<T>(call: &tonic::Request<T>) -> Self {
+        call.extensions().get().cloned().expect("all routes are guarded")
+    }
+
     /// Creates a proxy whose requests enter here.
-    pub fn proxy(self: &Arc<Self>, options: &Options) -> Proxy {
+    pub fn proxy(&self) -> Proxy {
+        let port = &*self.port;
         let env = ClientEnv {
-            caller: Arc::new(OwnNode(Arc::clone(self))),
+            caller: Arc::new(OwnNode(self.clone())),
             clock: Arc::new(SystemClock),
-            spawn: Arc::clone(&options.spawn),
-            seed: options.seed,
+            spawn: Arc::clone(&port.options.spawn),
+            seed: port
+                .options
+                .seed
+                .wrapping_add(port.proxies.fetch_add(1, Ordering::Relaxed)),
         };
         // Only errors show the endpoint, and the node may advertise an address that is not a valid one.
-        let client = Client::new(env.clone(), [self.backend.status().client_address])
-            .or_else(|_| Client::new(env, [CLIENT_ADDRESS_DEFAULT]));
-        Proxy::new(client.expect("the default is a valid endpoint"), self.partitions)
+        let client =
+            Client::new(env.clone(), [&port.client_address]).or_else(|_| Client::new(env, [CLIENT_ADDRESS_DEFAULT]));
+        Proxy::new(
+            client.expect("the default is a valid endpoint"),
+            port.partitions,
+            self.sender.identity(),
+            Arc::clone(&port.places),
+        )
+    }
+
+    pub fn node(&self) -> NodeId {
+        self.port.node
+    }
+
+    /// Each known client may read the status, because it needs the leaders.
+    pub fn status(&self) -> NodeStatus {
+        self.port.backend.status()
+    }
+
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.port.backend.cluster()
+    }
+
+    /// The URL of the node with this client address.
+    pub fn url_of(&self, address: &str) -> String {
+        format!("{}://{address}", if self.port.has_tls() { "https" } else { "http" })
+    }
+
+    /// Subscribes to the forced releases that the sender may see.
+    pub fn notices(&self) -> Notices {
+        self.port.pipelines.add(self.port.kind, Arc::clone(&self.sender))
+    }
+
+    /// As [`super::Backend::administer`]. Records who has requested a change.
+    pub async fn administer(&self, request: AdminRequest) -> Result<AdminReply, AdminError> {
+        let permitted = match request {
+            AdminRequest::Status(_) => Ok(()),
+            _ => self.sender.permit_admin(),
+        };
+        if !matches!(*self.sender, Sender::Peer) {
+            audit::requested(&request, &self.sender.identity(), permitted.is_ok());
+        }
+        permitted?;
+        self.port.backend.administer(request).await
+    }
+
+    /// As [`super::Backend::check_cluster`].
+    pub fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {
+        self.port.backend.check_cluster(cluster)
     }
 
     /// Checks the cluster of a request that may be forwarded. A node without a cluster refuses it, because the node may
     /// join another cluster before the request is executed.
     pub fn require_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {
-        if self.backend.cluster().is_none() {
+        if self.port.backend.cluster().is_none() {
             return Err(RequestError::NotLeader(NotLeader {
                 partition: PartitionId::default(),
-                partitions: self.partitions,
+                partitions: self.port.partitions,
                 leader: None,
             }));
         }
-        self.backend.check_cluster(cluster)
+        self.port.backend.check_cluster(cluster)
     }
 
-    /// As [`Backend::submit`]. Notifies all clients of a forced release.
+    /// As [`super::Backend::submit`]. Notifies all clients of a forced release.
     pub fn submit(&self, request: Request, timeout: Duration, reply: OutcomeCallback) {
-        let Some(release) = self.notice_of(&request) else {
-            return self.backend.submit(request, timeout, reply);
+        let request = match self.sender.permit(request) {
+            Ok(request) => request,
+            Err(denied) => return reply(Err(denied.into())),
         };
-        let pipelines = Arc::clone(&self.pipelines);
+        let Some(release) = self.notice_of(&request) else {
+            return self.port.backend.submit(request, timeout, reply);
+        };
+        let pipelines = Arc::clone(&self.port.pipelines);
         let notify = move |result| {
             pipelines.notify_if_gone(&release, &result);
             reply(result);
         };
-        self.backend.submit(request, timeout, Box::new(notify));
+        self.port.backend.submit(request, timeout, Box::new(notify));
     }
 
-    /// As [`Backend::request`]. Notifies all clients of a forced release.
+    /// As [`super::Backend::request`]. Notifies all clients of a forced release.
     pub async fn request(&self, request: Request, timeout: Duration) -> Result<Answered, RequestError> {
-        let (notice, partition) = (self.notice_of(&request), request.partition(self.partitions));
-        let result = self.backend.request(request, timeout).await;
+        let request = self.sender.permit(request)?;
+        let (notice, partition) = (self.notice_of(&request), request.partition(self.port.partitions));
+        let result = self.port.backend.request(request, timeout).await;
         if let Some(release) = notice {
-            self.pipelines.notify_if_gone(&release, &result);
+            self.port.pipelines.notify_if_gone(&release, &result);
         }
         Ok(Answered {
             outcome: result?,
-            leader: self.backend.leader_address(partition),
+            leader: self.port.backend.leader_address(partition),
         })
     }
 
@@ -128,7 +180,7 @@ impl Entrance {
             return None;
         };
         Some(ForcedRelease {
-            cluster: self.backend.cluster()?,
+            cluster: self.port.backend.cluster()?,
             resource: resource.clone(),
             fencing_token: *fencing_token,
         })
@@ -136,7 +188,7 @@ impl Entrance {
 
     /// Completes when the node stops.
     pub fn stopped(&self) -> impl Future<Output = ()> + use<> {
-        let mut running = self.running.clone();
+        let mut running = self.port.running.clone();
         async move { drop(running.changed().await) }
     }
 
@@ -154,7 +206,7 @@ impl Entrance {
         &self,
         replies: impl Stream<Item = Result<T, Status>> + Send + 'static,
     ) -> Replies<T> {
-        let running = self.running.clone();
+        let running = self.port.running.clone();
         let error = std::iter::once_with(move || {
             running
                 .has_changed()
@@ -169,11 +221,11 @@ impl Entrance {
 }
 
 /// The transport of the client in [`Entrance::proxy`]. Its only endpoint is this node, which forwards the requests.
-struct OwnNode(Arc<Entrance>);
+struct OwnNode(Entrance);
 
 impl AdminCaller for OwnNode {
     fn status(&self, _: &str, _: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
-        let mut status = self.0.backend.status();
+        let mut status = self.0.port.backend.status();
         status.nodes.clear();
         Box::pin(async { Ok(status) })
     }
@@ -187,7 +239,7 @@ impl Caller for OwnNode {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Outcome, CallError>> {
-        let entrance = Arc::clone(&self.0);
+        let entrance = self.0.clone();
         Box::pin(async move { Ok(entrance.request(request, timeout_for_node(timeout)).await?.outcome) })
     }
 }

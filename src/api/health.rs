@@ -1,10 +1,9 @@
 //! Health checks for load balancers and Kubernetes: `/livez`, `/readyz` and `grpc.health.v1`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::State;
+use axum::extract::Extension;
 use axum::routing::get;
 use futures_util::stream;
 use http::StatusCode;
@@ -14,6 +13,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
+use super::Backend;
 use super::entrance::{Entrance, Replies};
 use crate::clock::{Clock, SystemClock};
 use crate::limits;
@@ -33,12 +33,12 @@ const SERVICES: [&str; 7] = [
     "v3electionpb.Election",
 ];
 
-pub fn router() -> Router<Arc<Entrance>> {
+pub fn router() -> Router {
     Router::new().route("/livez", get("ok\n")).route("/readyz", get(readyz))
 }
 
-pub fn add(routes: Routes, entrance: &Arc<Entrance>) -> Routes {
-    let health = HealthServer::new(HealthApi(Arc::clone(entrance)));
+pub fn add(routes: Routes) -> Routes {
+    let health = HealthServer::new(HealthApi);
     routes.add_service(health.max_decoding_message_size(limits::REQUEST_BYTES_MAX))
 }
 
@@ -51,31 +51,37 @@ pub fn not_ready(status: &NodeStatus) -> Option<String> {
     Some(format!("this node knows no leader of partition {}", replica.partition))
 }
 
-async fn readyz(State(entrance): State<Arc<Entrance>>) -> (StatusCode, String) {
-    match not_ready(&entrance.backend.status()) {
+/// What an unknown client learns at this path with `--open-probes`: the status without the reason.
+pub fn probe(path: &str, backend: &dyn Backend) -> Option<StatusCode> {
+    match path {
+        "/readyz" if not_ready(&backend.status()).is_some() => Some(StatusCode::SERVICE_UNAVAILABLE),
+        "/readyz" | "/livez" => Some(StatusCode::OK),
+        _ => None,
+    }
+}
+
+async fn readyz(Extension(entrance): Extension<Entrance>) -> (StatusCode, String) {
+    match not_ready(&entrance.status()) {
         None => (StatusCode::OK, "ok\n".to_owned()),
         Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason + "\n"),
     }
 }
 
-#[derive(Clone)]
-struct HealthApi(Arc<Entrance>);
+struct HealthApi;
 
-impl HealthApi {
-    fn health(&self, service: &str) -> HealthCheckResponse {
-        let status = match not_ready(&self.0.backend.status()) {
-            _ if !SERVICES.contains(&service) => ServingStatus::ServiceUnknown,
-            None => ServingStatus::Serving,
-            Some(_) => ServingStatus::NotServing,
-        };
-        HealthCheckResponse { status: status.into() }
-    }
+fn health(entrance: &Entrance, service: &str) -> HealthCheckResponse {
+    let status = match not_ready(&entrance.status()) {
+        _ if !SERVICES.contains(&service) => ServingStatus::ServiceUnknown,
+        None => ServingStatus::Serving,
+        Some(_) => ServingStatus::NotServing,
+    };
+    HealthCheckResponse { status: status.into() }
 }
 
 #[async_trait]
 impl Health for HealthApi {
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
-        let health = self.health(&request.get_ref().service);
+        let health = health(&Entrance::of(&request), &request.get_ref().service);
         match health.status() {
             ServingStatus::ServiceUnknown => Err(Status::not_found(format!("the services are {SERVICES:?}"))),
             _ => Ok(Response::new(health)),
@@ -85,16 +91,17 @@ impl Health for HealthApi {
     type WatchStream = Replies<HealthCheckResponse>;
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let first = (self.clone(), request.into_inner().service, None);
-        let changes = stream::unfold(first, |(api, service, last)| async move {
+        let entrance = Entrance::of(&request);
+        let first = (entrance.clone(), request.into_inner().service, None);
+        let changes = stream::unfold(first, |(entrance, service, last)| async move {
             loop {
-                let health = api.health(&service);
+                let health = health(&entrance, &service);
                 if Some(health) != last {
-                    return Some((Ok(health), (api, service, Some(health))));
+                    return Some((Ok(health), (entrance, service, Some(health))));
                 }
                 SystemClock.sleep(WATCH_INTERVAL).await;
             }
         });
-        Ok(Response::new(self.0.replies(changes)))
+        Ok(Response::new(entrance.replies(changes)))
     }
 }

@@ -1,16 +1,19 @@
 //! The port for clients: HTTP/1.1 and HTTP/2, with one module for each protocol.
 //!
 //! ```text
+//!        Guarded                  authenticates each call
+//!           ▼
 //!  grpc  kahuna  rest  etcd       decode a call, and encode its result
 //!    │      │     │ └────┴─▶ client::proxy      calls that need several requests
 //!    ▼      ▼     ▼                │
-//!        Entrance ◀────────────────┘            one `Request`, one `Outcome`
+//!        Entrance ◀────────────────┘            checks the permission for each `Request`
 //!           ▼
 //!        Backend                                this node, or the leader
 //! ```
 //!
-//! No protocol has rules for locks, or state besides its open calls. TLS and authentication do not exist yet.
+//! No protocol has rules for locks, or state besides its open calls.
 
+mod audit;
 mod backend;
 mod entrance;
 mod etcd;
@@ -18,7 +21,9 @@ mod forced;
 mod grpc;
 mod health;
 mod kahuna;
+mod port;
 mod rest;
+mod sender;
 #[cfg(test)]
 mod tests;
 
@@ -28,13 +33,10 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::middleware::map_request;
 use axum::response::{IntoResponse, Response};
-use http::header::CONTENT_TYPE;
 use http::{StatusCode, Version};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic::Status;
-use tonic::body::Body;
-use tonic::codegen::Service;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
@@ -42,18 +44,23 @@ use crate::client::{Caller, GrpcCaller};
 use crate::clock::{BoxFuture, SystemClock};
 use crate::env::{NetworkError, Spawn};
 use crate::limits;
-use crate::network::{ForwardedRequests, GrpcNetwork};
+use crate::network::GrpcNetwork;
+use crate::security::Security;
 use crate::server::{self, Bounds};
 use crate::service::{Forwarder, LockHandle};
 use backend::Backend;
 use entrance::Entrance;
-use forced::{Pipelines, Port};
+use forced::Pipelines;
+use port::{Guarded, Port};
 
 /// A client is disconnected if it does not reply to a keep-alive ping: sent after this time, with the same timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
 /// The settings of the port for clients.
+#[derive(Clone)]
 pub struct Options {
+    /// Whether unknown clients get the status of `/livez` and `/readyz`.
+    pub open_probes: bool,
     /// Whether gRPC reflection describes the services.
     pub reflection: bool,
     /// Starts the tasks that clean up after clients.
@@ -79,23 +86,29 @@ impl Listener {
     /// seconds.
     pub async fn serve(self, node: LockHandle, network: GrpcNetwork, options: Options, stop: BoxFuture<'static, ()>) {
         let (clock, spawn) = (Arc::new(SystemClock), Arc::clone(&options.spawn));
-        let peers = Arc::new(GrpcCaller::between_nodes(clock.clone(), Arc::clone(&spawn)));
+        let security = &network.security;
+        let peers = Arc::new(GrpcCaller::between_nodes(
+            clock.clone(),
+            Arc::clone(&spawn),
+            security.credentials.clone(),
+        ));
         let forwarder = Forwarder::new(node.clone(), peers.clone(), clock, spawn);
         let routes = |stopped| {
-            let entrance = Entrance::new(Arc::new(forwarder), stopped);
-            peers.on_forced_release(Arc::<Pipelines>::downgrade(&entrance.pipelines));
-            let for_peers = Entrance {
-                backend: Arc::new(node),
-                port: Port::Peers,
-                ..entrance.clone()
-            };
-            network.serve_forwarded(Arc::new(grpc::add(Routes::default(), &Arc::new(for_peers)).prepare()));
-            routes(&Arc::new(entrance), &options)
+            let routes = routes(&options);
+            let port = Port::for_clients(Arc::new(forwarder), security.clone(), options, stopped);
+            peers.on_forced_release(Arc::<Pipelines>::downgrade(&port.pipelines));
+            network.serve_forwarded(Arc::new(port.for_peers(Arc::new(node)).guard(forwarded_routes())));
+            port.guard(routes)
         };
-        self.serve_routes(routes, stop).await;
+        self.serve_routes(security, routes, stop).await;
     }
 
-    async fn serve_routes(self, routes: impl FnOnce(watch::Receiver<()>) -> Routes, stop: BoxFuture<'static, ()>) {
+    async fn serve_routes(
+        self,
+        security: &Security,
+        routes: impl FnOnce(watch::Receiver<()>) -> Guarded,
+        stop: BoxFuture<'static, ()>,
+    ) {
         let builder = Server::builder()
             .accept_http1(true)
             .max_concurrent_streams(limits::CONNECTION_STREAMS_MAX)
@@ -103,29 +116,31 @@ impl Listener {
             .initial_connection_window_size(limits::CLIENT_CONNECTION_WINDOW_BYTES)
             .http2_keepalive_interval(Some(KEEP_ALIVE))
             .http2_keepalive_timeout(Some(KEEP_ALIVE));
-        let bounds = Bounds::for_clients(limits::client_connections(server::descriptors_max()));
+        let bounds = Bounds::for_clients(limits::client_connections(server::descriptors_max()), security);
         server::serve(builder, self.0, bounds, routes, stop).await;
     }
 }
 
 /// Everything that the port for clients serves.
-fn routes(entrance: &Arc<Entrance>, options: &Options) -> Routes {
-    let proxy = entrance.proxy(options);
-    let http = rest::router(entrance, proxy.clone())
-        .merge(kahuna::router())
-        .merge(health::router());
+fn routes(options: &Options) -> Routes {
+    let http = rest::router().merge(kahuna::router()).merge(health::router());
     let http = http
         .method_not_allowed_fallback(rest::wrong_method)
         .fallback(unknown_path);
-    let mut routes = etcd::add(Routes::from(axum::Router::new()), entrance, proxy);
-    for add in [grpc::add, kahuna::add, health::add] {
-        routes = add(routes, entrance);
+    let mut routes = Routes::from(axum::Router::new());
+    for add in [grpc::add, etcd::add, kahuna::add, health::add] {
+        routes = add(routes);
     }
     if options.reflection {
         routes = add_reflection(routes);
     }
     let grpc = routes.into_axum_router().route_layer(map_request(require_http2));
-    Routes::from(http.with_state(Arc::clone(entrance)).merge(grpc)).prepare()
+    Routes::from(http.merge(grpc))
+}
+
+/// What other nodes may forward to the port for peers.
+fn forwarded_routes() -> Routes {
+    grpc::add(Routes::default())
 }
 
 /// With HTTP/1.1, nothing would end a gRPC call whose body never arrives.
@@ -151,20 +166,10 @@ fn add_reflection(routes: Routes) -> Routes {
 }
 
 async fn unknown_path(request: http::request::Parts) -> Response {
-    let (path, content_type) = (request.uri.path(), request.headers.get(CONTENT_TYPE));
-    if !content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
+    let path = request.uri.path();
+    if !grpc::is_call(&request.headers) {
         return rest::wrong_path(path).into_response();
     }
     let status = etcd::not_served(path).unwrap_or_else(|| Status::unimplemented(format!("kapu does not serve {path}")));
     status.into_http()
-}
-
-impl ForwardedRequests for Routes {
-    fn answer(&self, request: http::Request<Body>) -> BoxFuture<'static, http::Response<Body>> {
-        let call = self.clone().call(request);
-        Box::pin(async move {
-            let Ok(response) = call.await;
-            response
-        })
-    }
 }

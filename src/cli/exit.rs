@@ -9,6 +9,7 @@ use std::process::ExitCode;
 
 use crate::client::ClientError;
 use crate::config::{CLIENT_ADDRESS_DEFAULT, ConfigError};
+use crate::security::FileError;
 
 /// The exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +30,8 @@ pub enum Exit {
     NotHad,
     /// 76: the lock was lost while the command ran; the command was stopped.
     LockLost,
+    /// 77: the cluster does not know the client, or the client lacks a permission.
+    Denied,
     /// 78: the data directory of a node is damaged or refused: an operator must read the last message, and decide.
     DiskRefused,
     /// 124: the command was stopped after the time that it may run, as with `timeout`.
@@ -56,6 +59,7 @@ impl Exit {
             Self::NodeFailed => 74,
             Self::NotHad => 75,
             Self::LockLost => 76,
+            Self::Denied => 77,
             Self::DiskRefused => 78,
             Self::TimeOver => 124,
             Self::NotExecutable => 126,
@@ -97,6 +101,12 @@ impl From<ConfigError> for Failure {
     }
 }
 
+impl From<FileError> for Failure {
+    fn from(error: FileError) -> Self {
+        Self::new(Exit::Usage, error)
+    }
+}
+
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
         let exit = match error {
@@ -106,6 +116,7 @@ impl From<ClientError> for Failure {
             ClientError::Full(_) | ClientError::Compacted => Exit::No,
             ClientError::WhichCluster(_) => Exit::Usage,
             ClientError::Unknown { .. } => Exit::Unknown,
+            ClientError::Denied(_) => Exit::Denied,
             ClientError::LockLost => Exit::LockLost,
             // All other errors are caused by invalid input.
             _ => Exit::Usage,

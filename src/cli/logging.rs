@@ -3,13 +3,16 @@
 //! `RUST_LOG` sets the filter and `--log-format` the format. Logs never go to stdout, which is for results.
 
 use std::io::{self, IsTerminal};
+use std::path::Path;
 
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{Layer as _, fmt};
 
+use crate::audit;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::stderr::Stderr;
+use crate::cli::{audit_file, stderr};
 
 /// The filter of a node if `RUST_LOG` is not set.
 pub const FILTER_NODE: &str = "warn,kapu=info";
@@ -30,22 +33,36 @@ pub enum LogFormat {
 /// program.
 ///
 /// # Errors
-/// [`Failure`] if `RUST_LOG` is invalid.
-pub fn start(format: LogFormat, default: &str) -> Result<(), Failure> {
+/// [`Failure`] if `RUST_LOG` is invalid, or if the audit log cannot be opened.
+pub fn start(format: LogFormat, default: &str, audit_log: Option<&Path>) -> Result<(), Failure> {
     let directives = std::env::var("RUST_LOG").ok();
     let filter = filter(directives.as_deref(), default)?;
-    let builder = tracing_subscriber::fmt()
-        .with_max_level(LevelFilter::TRACE)
-        .with_writer(|| Stderr);
-    let started = match format {
-        LogFormat::Text => {
-            // Print the module names only if they are needed to choose filters.
-            let builder = builder.with_target(directives.is_some());
-            let builder = builder.with_ansi(io::stderr().is_terminal());
-            builder.finish().with(filter).try_init()
-        }
-        LogFormat::Json => builder.json().finish().with(filter).try_init(),
+    let log = fmt::layer().with_writer(stderr::writer());
+    let log = match format {
+        // Print the module names only if they are needed to choose filters.
+        LogFormat::Text => log
+            .with_target(directives.is_some())
+            .with_ansi(io::stderr().is_terminal())
+            .boxed(),
+        LogFormat::Json => log.json().boxed(),
     };
+    let audit = audit_log.map(audit_file::start).transpose()?.map(|file| {
+        let lines = fmt::layer()
+            .json()
+            .flatten_event(true)
+            .with_current_span(false)
+            .with_span_list(false);
+        let lines = lines
+            .without_time()
+            .with_level(false)
+            .with_target(false)
+            .with_writer(file);
+        lines.with_filter(Targets::new().with_target(audit::TARGET, LevelFilter::TRACE))
+    });
+    let started = tracing_subscriber::registry()
+        .with(log.with_filter(filter))
+        .with(audit)
+        .try_init();
     started.map_err(|error| Failure::new(Exit::No, format_args!("cannot start to log: {error}")))
 }
 

@@ -3,7 +3,9 @@
 //! It parses the arguments, runs one command, and returns an exit code (see [`exit::Exit`]). The rules of locking are
 //! in [`crate::lock`], the client in [`crate::client`], and the node in [`crate::node`].
 
+mod audit_file;
 pub mod bench;
+pub mod certs;
 pub mod child;
 pub mod dev;
 pub mod duration;
@@ -11,6 +13,7 @@ pub mod elect;
 pub mod exit;
 pub mod fail_stop;
 pub mod holder;
+mod lines;
 pub mod list;
 pub mod lock;
 pub mod logging;
@@ -29,6 +32,7 @@ pub mod watch;
 pub mod work;
 
 use std::future::Future;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -39,12 +43,13 @@ use crate::cli::logging::LogFormat;
 use crate::cli::output::Output;
 use crate::client::Client;
 use crate::config::CLIENT_ADDRESS_DEFAULT;
+use crate::security::{Credentials, NODE_NAME_DEFAULT};
 
 const EXIT_CODES: &str = "Exit codes:
   0 success, yes          1 no, or could not start   2 invalid arguments
   69 not reachable        70 outcome not known       74 the node failed
-  75 lock not acquired    76 lock lost               78 the node must be replaced
-  124 stopped by --at-most    126, 127 command cannot run
+  75 lock not acquired    76 lock lost               77 not permitted
+  78 the node must be replaced    124 stopped by --at-most    126, 127 command cannot run
   `lock`, `elect` and `dev` exit with the code of their command.
 
 Start a cluster on this machine and run a command under a lock:
@@ -78,6 +83,15 @@ struct Global {
     /// than half of the endpoints belong to]
     #[arg(long, global = true, env = "KAPU_CLUSTER", value_name = "NAME")]
     cluster: Option<String>,
+    /// Use TLS, with the files in this folder: ca.crt, and unless a token is used, tls.crt and tls.key
+    #[arg(long, global = true, env = "KAPU_TLS_DIR", value_name = "DIR")]
+    tls_dir: Option<PathBuf>,
+    /// The DNS name that the certificates of all nodes have [default: node.kapu.internal]
+    #[arg(long, global = true, env = "KAPU_TLS_NODE_NAME", value_name = "NAME")]
+    tls_node_name: Option<String>,
+    /// A file with the bearer token of this client; or set KAPU_TOKEN to the token itself
+    #[arg(long, global = true, env = "KAPU_TOKEN_FILE", value_name = "FILE")]
+    token_file: Option<PathBuf>,
     /// The format of results
     #[arg(
         long,
@@ -111,16 +125,29 @@ struct Global {
     log_format: LogFormat,
 }
 
+impl Global {
+    fn credentials(&self) -> Result<Credentials, Failure> {
+        Ok(Credentials::of_settings(
+            self.tls_dir.as_deref(),
+            self.tls_node_name.as_deref(),
+            self.token_file.as_deref(),
+        )?)
+    }
+}
+
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run a node; without flags, a durable cluster of one node
     #[command(
         after_help = "Example, on each of three machines with its own --node-id and --listen:
-  kapu serve --node-id 1 --listen 10.0.0.1:2070 \\
+  kapu serve --node-id 1 --listen 10.0.0.1:2070 --tls-dir certs/node-1 \\
     --peers 1=10.0.0.1:2071,2=10.0.0.2:2071,3=10.0.0.3:2071
 
 Example, add a fourth node to them:
-  kapu serve --listen 10.0.0.4:2070 --peer-listen 10.0.0.4:2071 --join 10.0.0.1:2070
+  kapu serve --listen 10.0.0.4:2070 --peer-listen 10.0.0.4:2071 --join 10.0.0.1:2070 \\
+    --tls-dir certs/node-4
+
+`kapu certs` creates these folders. In a network that you trust, give --insecure instead.
 
 Exits with 78 when the other nodes refuse its data directory, or when the data is corrupt.
 The node must then be replaced and not restarted. For systemd: RestartPreventExitStatus=78.
@@ -219,6 +246,22 @@ token protects the resource. So stop the owner first, if you can.")]
     /// List the partitions, or transfer the leadership of one
     #[command(subcommand)]
     Partition(node::PartitionCommand),
+    /// Create a CA, and create or revoke the certificates of nodes and clients
+    #[command(
+        subcommand,
+        after_help = "Example:
+  kapu certs init certs --nodes 10.0.0.1
+  kapu serve --listen 10.0.0.1:2070 --tls-dir certs/node-1 --access certs/access.toml
+  kapu status --endpoints 10.0.0.1:2070 --tls-dir certs/admin"
+    )]
+    Certs(certs::CertsCommand),
+    /// Create a bearer token for a client, and print its hash for the access file
+    #[command(after_help = "Example:
+  kapu token billing.token")]
+    Token {
+        /// A new file for the token
+        file: PathBuf,
+    },
     /// Measure the throughput and latency of a cluster
     #[command(after_help = "Examples:
   kapu bench --workers 64 --seconds 10
@@ -245,25 +288,27 @@ pub fn main() -> ExitCode {
         output::note(&failure.message);
         failure.exit
     });
+    audit_file::flush();
     stderr::flush();
     exit.into()
 }
 
 fn run(cli: Cli) -> Result<Exit, Failure> {
     let global = cli.global;
-    let filter = match cli.command {
-        Command::Serve(_) => logging::FILTER_NODE,
-        _ => logging::FILTER_QUIET,
-    };
-    logging::start(global.log_format, filter)?;
+    // The logs of a node depend on its config file.
+    if !matches!(cli.command, Command::Serve(_)) {
+        logging::start(global.log_format, logging::FILTER_QUIET, None)?;
+    }
     let has_token = matches!(cli.command, Command::TryLock(_) | Command::Extend(_) | Command::Get(_));
     if global.output == Output::Token && !has_token {
         let message = "--output token is only for `try-lock`, `extend` and `get`";
         return Err(Failure::new(Exit::Usage, message));
     }
     match cli.command {
-        Command::Serve(args) => serve::run(args.of_cluster(global.cluster)),
-        Command::Recover(args) => block_on(recover::run(args)),
+        Command::Serve(args) => serve::run(*args, global),
+        Command::Certs(command) => certs::run(command, global.tls_node_name.as_deref().unwrap_or(NODE_NAME_DEFAULT)),
+        Command::Token { file } => certs::token(&file),
+        Command::Recover(args) => block_on(recover::run(args, global.credentials()?)),
         Command::Dev(args) => block_on(dev::run(args, global.log_format)),
         Command::Lock(args) => with_client(&global, async |client| lock::run(args, &client).await),
         Command::Elect(args) => with_client(&global, async |client| elect::run(args, &client).await),
@@ -288,14 +333,16 @@ fn run(cli: Cli) -> Result<Exit, Failure> {
             node::run_partition(command, &client, global.timeout, global.output).await
         }),
         Command::Helper(command) => block_on(child::helper::run(command)),
-        Command::Bench(args) => with_client(&global, async |client| bench::run(args, client, global.output).await),
+        Command::Bench(args) => with_client(&global, async |client| {
+            bench::run(args, client, &global.credentials()?, global.output).await
+        }),
     }
 }
 
 /// Runs a command that needs a client, on one thread: clients use little CPU.
 fn with_client(global: &Global, work: impl AsyncFnOnce(Client) -> Result<Exit, Failure>) -> Result<Exit, Failure> {
     block_on(async {
-        let client = Client::connect(global.endpoints.iter().cloned()).await?;
+        let client = Client::connect_with(&global.endpoints, global.credentials()?).await?;
         let client = match global.cluster.as_deref().filter(|cluster| !cluster.is_empty()) {
             Some(cluster) => client.of_cluster(cluster),
             None => client,

@@ -93,20 +93,16 @@ pub async fn run_node(
     let view = see(client, timeout).await?;
     match command {
         NodeCommand::List => {
-            let view = view.completed(&reach(&view, timeout).await?).await;
+            let view = view.completed(&reach(client, &view)?).await;
             check_leaders(&view)?;
             let list = NodeList::of(&view);
             output.print(&list)?;
             list.missing_votes().iter().for_each(note);
             Ok(Exit::Yes)
         }
-        NodeCommand::Remove { id } => remove(NodeId(id), &view, timeout).await,
+        NodeCommand::Remove { id } => remove(client, NodeId(id), &view, timeout).await,
         NodeCommand::Keep { id } => {
-            reach(&view, timeout)
-                .await?
-                .administrator()
-                .keep_node(NodeId(id))
-                .await?;
+            reach(client, &view)?.administrator().keep_node(NodeId(id)).await?;
             let mut infos = view.statuses().flat_map(|status| &status.nodes);
             if infos.any(|info| info.node == NodeId(id) && info.is_leaving) {
                 note(format_args!("the removal of node {id} is cancelled"));
@@ -131,13 +127,13 @@ pub async fn run_partition(
     let view = see(client, timeout).await?;
     match command {
         PartitionCommand::List => {
-            let view = view.completed(&reach(&view, timeout).await?).await;
+            let view = view.completed(&reach(client, &view)?).await;
             check_leaders(&view)?;
             output.print(&PartitionList::of(&view))?;
             Ok(Exit::Yes)
         }
         PartitionCommand::Transfer { partition, to } => {
-            let administrator = reach(&view, timeout).await?.administrator();
+            let administrator = reach(client, &view)?.administrator();
             let to = administrator
                 .transfer_leader(PartitionId(partition), to.map(NodeId))
                 .await?;
@@ -177,17 +173,17 @@ fn check_leaders(view: &ClusterView) -> Result<(), Failure> {
 }
 
 /// Connects to all nodes that replied, because any of them may be a leader. Other clusters refuse the requests.
-async fn reach(view: &ClusterView, timeout: Duration) -> Result<Client, Failure> {
+fn reach(client: &Client, view: &ClusterView) -> Result<Client, Failure> {
     let addresses = view.nodes.iter().filter(|node| node.state.is_ok());
-    let client = Client::connect(addresses.map(|node| node.address.clone())).await?;
+    let client = client.at(addresses.map(|node| node.address.clone()))?;
     if view.cluster != ClusterId::default() {
         client.use_cluster(view.cluster);
     }
-    Ok(client.with_timeout(timeout))
+    Ok(client)
 }
 
-async fn remove(node: NodeId, view: &ClusterView, timeout: Duration) -> Result<Exit, Failure> {
-    let (client, started) = (reach(view, timeout).await?, SystemClock.now());
+async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Duration) -> Result<Exit, Failure> {
+    let (client, started) = (reach(client, view)?, SystemClock.now());
     let administrator = client.administrator();
     administrator.check_removal(node).await?;
     if NodeList::of(&view.completed(&client).await)
@@ -242,6 +238,7 @@ impl From<AdminError> for Failure {
     fn from(error: AdminError) -> Self {
         let exit = match error {
             AdminError::NoPartition(..) => Exit::Usage,
+            AdminError::Denied(_) => Exit::Denied,
             AdminError::Refused(_) => Exit::No,
             AdminError::NotLeader(_) | AdminError::NotNow(_) | AdminError::Unreachable(_) => Exit::Unreachable,
             AdminError::Unknown(_) => Exit::Unknown,

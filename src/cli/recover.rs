@@ -17,6 +17,7 @@ use crate::env::Env;
 use crate::network::GrpcNetwork;
 use crate::node::{RecoverError, last_entries, other_members, recover, stored_home};
 use crate::raft::Position;
+use crate::security::Credentials;
 use crate::service;
 use crate::status::NodeStatus;
 use crate::storage::Home;
@@ -46,7 +47,7 @@ pub struct RecoverArgs {
 ///
 /// # Errors
 /// [`Failure`] if the directory contains no node or is in use, or if the user does not confirm.
-pub async fn run(args: RecoverArgs) -> Result<Exit, Failure> {
+pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Failure> {
     let directory = args.data_dir.display();
     if !args.data_dir.exists() {
         return Err(Failure::new(
@@ -56,7 +57,7 @@ pub async fn run(args: RecoverArgs) -> Result<Exit, Failure> {
     }
     let env = seams::node_env(GrpcNetwork::default(), &args.data_dir)?;
     let home = stored_home(&env).map_err(refuse)?;
-    check_others(&env, &home).await?;
+    check_others(&env, &home, credentials).await?;
     note(warning(&home, &last_entries(&env).await.map_err(refuse)?));
     if !args.yes && !confirmed()? {
         note("cancelled; nothing was changed");
@@ -81,7 +82,7 @@ pub async fn run(args: RecoverArgs) -> Result<Exit, Failure> {
 }
 
 /// Checks that no other node of the cluster runs, and that no other node was recovered before.
-async fn check_others(env: &Env, home: &Home) -> Result<(), Failure> {
+async fn check_others(env: &Env, home: &Home, credentials: Credentials) -> Result<(), Failure> {
     let others = other_members(env).await.map_err(refuse)?;
     // The client addresses are written to the cluster map shortly after the cluster is founded.
     for (node, _) in others.iter().filter(|(_, address)| address.is_empty()) {
@@ -97,10 +98,15 @@ async fn check_others(env: &Env, home: &Home) -> Result<(), Failure> {
         "checking whether the other nodes run: {}",
         addresses.join(", ")
     ));
-    let answers = Client::connect(addresses).await?.administrator().status().await;
+    let answers = Client::connect_with(addresses, credentials)
+        .await?
+        .administrator()
+        .status()
+        .await;
     for (at, answer) in answers {
         let why = match answer {
             Ok(status) => objection(home, &at, &status),
+Err(error) if error.unauthenticated().is_some() => Some(format!("a node runs at {at}, and its cluster is not known: {error}")),
             Err(error) => accepts_connections(&at).await.then(|| {
                 format!(
                     "a process at {at} accepts connections, but does not reply as a node ({}). A node that hangs may return, and continue the old cluster. \

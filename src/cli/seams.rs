@@ -25,6 +25,16 @@ pub fn entropy() -> Result<u64, Failure> {
     SysRng.try_next_u64().map_err(no_entropy)
 }
 
+/// Random bytes from the operating system, for secrets.
+///
+/// # Errors
+/// As [`entropy`].
+pub fn random_bytes<const N: usize>() -> Result<[u8; N], Failure> {
+    let mut bytes = [0; N];
+    SysRng.try_fill_bytes(&mut bytes).map_err(no_entropy)?;
+    Ok(bytes)
+}
+
 /// The environment of a node on this machine, with this network.
 ///
 /// # Errors
@@ -68,6 +78,7 @@ pub async fn serve_clients(
 ) -> Result<BoxFuture<'static, ()>, Failure> {
     let options = api::Options {
         reflection: config.reflection,
+        open_probes: config.security.open_probes,
         spawn: Arc::new(FailStop(Arc::new(TokioSpawn))),
         seed: entropy()?,
     };

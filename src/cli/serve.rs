@@ -3,8 +3,10 @@
 //! The exit code is 0 after a signal, 1 if the node could not start, 74 if it failed while running, and 78 if its data
 //! directory cannot be used any more: then a service manager must not restart it.
 
+mod discover;
 mod join;
 mod leaders;
+mod security;
 
 use std::io::Read;
 use std::net::SocketAddr;
@@ -15,9 +17,9 @@ use tokio::sync::oneshot;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{note, print};
-use crate::cli::seams;
 use crate::cli::settings::{ServeConfig, Settings};
 use crate::cli::signals::Signals;
+use crate::cli::{Global, logging, seams};
 use crate::clock::{BoxFuture, Clock, SystemClock};
 use crate::config::{ConfigError, NodeConfig};
 use crate::env::{Env, Spawn, TokioSpawn};
@@ -48,14 +50,10 @@ pub struct ServeArgs {
 }
 
 impl ServeArgs {
-    /// The same arguments with this cluster name.
-    #[must_use]
-    pub fn of_cluster(mut self, cluster: Option<String>) -> Self {
-        self.settings.cluster = cluster;
-        self
-    }
-
-    fn resolve(self) -> Result<ServeConfig, Failure> {
+    fn resolve(mut self, global: Global) -> Result<ServeConfig, Failure> {
+        self.settings.cluster = global.cluster;
+        self.settings.tls_dir = global.tls_dir;
+        self.settings.tls_node_name = global.tls_node_name;
         let file = match &self.config {
             None => Settings::default(),
             Some(path) => {
@@ -80,9 +78,10 @@ impl ServeArgs {
 ///
 /// # Errors
 /// [`Failure`] if the settings are invalid, or if the node cannot start or fails later.
-pub fn run(args: ServeArgs) -> Result<Exit, Failure> {
-    let with_parent = args.exit_with_parent;
-    let config = args.resolve()?;
+pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
+    let (with_parent, log_format) = (args.exit_with_parent, global.log_format);
+    let config = args.resolve(global)?;
+    logging::start(log_format, logging::FILTER_NODE, config.security.audit_log.as_deref())?;
     seams::raise_descriptor_limit();
     let runtime = build_runtime(config.threads)?;
     let result = runtime.block_on(serve(config, with_parent));
@@ -102,14 +101,17 @@ fn build_runtime(threads: usize) -> Result<tokio::runtime::Runtime, Failure> {
 async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> {
     let mut signals = Signals::catch()?;
     let parent_gone = parent_gone(with_parent);
-    let network = GrpcNetwork::default();
+    let security = security::start(&config, &mut signals)?;
+    let credentials = security.credentials.clone();
+    let network = GrpcNetwork::new(security, config.peer_protocol);
     let env = seams::node_env(network.clone(), &config.data_dir)?;
     let config = with_stored(config, &env)?;
     advise_on_address(&config.node);
+    let announcing = discover::announcing(&config)?;
     let node = tokio::select! {
         biased;
         _ = signals.next() => return Ok(Exit::Yes),
-        node = join::start(env, &config) => node?,
+        node = join::start(env, &config, &credentials) => node?,
     };
     let clients = match Clients::listen(&config, &node, network).await {
         Ok(clients) => clients,
@@ -122,11 +124,15 @@ async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> 
     // A node works also if nobody reads its output.
     let announce = async move { drop(print(&announcement)) };
     TokioSpawn.spawn_blocking("announcement", Box::pin(announce));
+    TokioSpawn.spawn(
+        "discovery",
+        Box::pin(announcing.announce(config.node.client_address.clone())),
+    );
     TokioSpawn.spawn("leaders", Box::pin(leaders::report(node.handle())));
     let result = tokio::select! {
         biased;
         failure = node.failed() => ended(failure),
-        never = join::settle(&node, &config) => match never {},
+        never = join::settle(&node, &config, &credentials) => match never {},
         _ = signals.next() => Ok(Exit::Yes),
         () = parent_gone => Ok(Exit::Yes),
     };

@@ -9,12 +9,15 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use clap::builder::BoolishValueParser;
 use serde::{Deserialize, Deserializer, de};
 
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
 use crate::config::{self, ConfigError, LogEngine, NodeConfig};
 use crate::limits;
+use crate::network::PeerProtocol;
+use crate::security::NODE_NAME_DEFAULT;
 use crate::types::{ClusterId, FencingToken, NodeId};
 
 /// The default data directory.
@@ -40,7 +43,8 @@ pub struct Settings {
     /// Nodes of --peers that will not start: the cluster is created without them. All other nodes need the same value
     #[arg(long, env = "KAPU_FOUND_WITHOUT", value_name = "N,..", value_delimiter = ',')]
     pub found_without: Option<Vec<u64>>,
-    /// The client addresses of some nodes of a running cluster: adds this node, which has no data yet, to that cluster
+    /// Adds this node, which has no data yet, to a running cluster. Give the client addresses of some of its nodes, or
+    /// a way to find them: dns:NAME:PORT, srv:NAME, multicast:GROUP:PORT or etcd:HOST:PORT
     #[arg(long, env = "KAPU_JOIN", value_name = "ADDR,..", value_delimiter = ',')]
     #[serde(deserialize_with = "addresses")]
     pub join: Option<Vec<String>>,
@@ -100,6 +104,46 @@ pub struct Settings {
     /// Whether gRPC reflection describes the services to tools such as grpcurl [default: true]
     #[arg(long, env = "KAPU_REFLECTION", value_name = "BOOL")]
     pub reflection: Option<bool>,
+    /// How this node sends to its peers; each node receives both [default: grpc]
+    #[arg(
+        long,
+        env = "KAPU_PEER_PROTOCOL",
+        value_name = "grpc|rest",
+        hide_possible_values = true
+    )]
+    pub peer_protocol: Option<PeerProtocol>,
+    /// Publishes the address of this node for the --join of new nodes: multicast:GROUP:PORT or etcd:HOST:PORT. The
+    /// methods in its own --join are used anyway
+    #[arg(long, env = "KAPU_ANNOUNCE", value_name = "METHOD,..", value_delimiter = ',')]
+    #[serde(deserialize_with = "addresses")]
+    pub announce: Option<Vec<String>>,
+    /// A file with the secret that all nodes share for multicast; `kapu token` creates one
+    #[arg(long, env = "KAPU_MULTICAST_KEY_FILE", value_name = "FILE")]
+    pub multicast_key_file: Option<PathBuf>,
+    /// As --tls-dir, for the connection to etcd [default: no TLS]
+    #[arg(long, env = "KAPU_REGISTRY_TLS_DIR", value_name = "DIR")]
+    pub registry_tls_dir: Option<PathBuf>,
+    /// The folder with the certificates. On the command line it is a global flag.
+    #[arg(skip)]
+    pub tls_dir: Option<PathBuf>,
+    /// The DNS name in the certificates of all nodes. On the command line it is a global flag.
+    #[arg(skip)]
+    pub tls_node_name: Option<String>,
+    /// A TOML file with the identities of clients and their permissions [default: with --tls-dir, only the certificate
+    /// `admin`]
+    #[arg(long, env = "KAPU_ACCESS", value_name = "FILE")]
+    pub access: Option<PathBuf>,
+    /// Allow ports without TLS that other machines can reach
+    #[arg(long, env = "KAPU_INSECURE", value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    #[arg(num_args = 0..=1, default_missing_value = "true", hide_possible_values = true)]
+    pub insecure: Option<bool>,
+    /// Give unknown clients the status code of /livez and /readyz
+    #[arg(long, env = "KAPU_OPEN_PROBES", value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    #[arg(num_args = 0..=1, default_missing_value = "true", hide_possible_values = true)]
+    pub open_probes: Option<bool>,
+    /// Append a line of JSON to this file for each beginning and end of a hold, and each change of the members
+    #[arg(long, env = "KAPU_AUDIT_LOG", value_name = "FILE")]
+    pub audit_log: Option<PathBuf>,
 }
 
 /// The validated settings of `kapu serve`.
@@ -125,6 +169,31 @@ pub struct ServeConfig {
     pub cluster: Option<String>,
     /// The id of the cluster, if the id was given instead of the name. A new cluster cannot have it.
     pub cluster_id: Option<ClusterId>,
+    /// How frames are sent.
+    pub peer_protocol: PeerProtocol,
+    /// Who may connect.
+    pub security: SecurityConfig,
+    /// What the methods of discovery need.
+    pub discovery: DiscoveryConfig,
+}
+
+/// The settings of security, with their defaults.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SecurityConfig {
+    pub(super) tls_dir: Option<PathBuf>,
+    pub(super) node_name: String,
+    pub(super) access: Option<PathBuf>,
+    pub(super) is_insecure: bool,
+    pub(super) open_probes: bool,
+    pub(super) audit_log: Option<PathBuf>,
+}
+
+/// The settings of discovery, with their defaults.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DiscoveryConfig {
+    pub(super) announce: Vec<String>,
+    pub(super) multicast_key_file: Option<PathBuf>,
+    pub(super) registry_tls_dir: Option<PathBuf>,
 }
 
 /// Which of the settings that a data directory contains too were given.
@@ -172,6 +241,16 @@ impl Settings {
             log_engine: self.log_engine.or(other.log_engine),
             threads: self.threads.or(other.threads),
             reflection: self.reflection.or(other.reflection),
+            peer_protocol: self.peer_protocol.or(other.peer_protocol),
+            announce: self.announce.or(other.announce),
+            multicast_key_file: self.multicast_key_file.or(other.multicast_key_file),
+            registry_tls_dir: self.registry_tls_dir.or(other.registry_tls_dir),
+            tls_dir: self.tls_dir.or(other.tls_dir),
+            tls_node_name: self.tls_node_name.or(other.tls_node_name),
+            access: self.access.or(other.access),
+            insecure: self.insecure.or(other.insecure),
+            open_probes: self.open_probes.or(other.open_probes),
+            audit_log: self.audit_log.or(other.audit_log),
         }
     }
 
@@ -180,7 +259,7 @@ impl Settings {
     /// # Errors
     /// [`ConfigError`] for the first invalid setting.
     pub fn resolve(self, cores: usize) -> Result<ServeConfig, ConfigError> {
-        let node_id = self.own_id()?;
+        let (node_id, security, discovery) = (self.own_id()?, self.security(), self.discovery());
         let cluster_id = self.cluster.as_deref().and_then(|cluster| cluster.parse().ok());
         let name = self.cluster.clone().filter(|_| cluster_id.is_none());
         let given = Given {
@@ -206,15 +285,7 @@ impl Settings {
             (None, true) => BTreeMap::new(),
             (None, false) => single(),
         };
-        let listed = voters.len();
-        let mut excluded = BTreeMap::new();
-        for absent in self.found_without.into_iter().flatten().map(NodeId) {
-            let address = voters.remove(&absent).filter(|_| absent != node_id);
-            excluded.insert(absent, address.ok_or(ConfigError::FoundWithout(absent))?);
-        }
-        if 2 * voters.len() <= listed && voters.len() < listed {
-            return Err(ConfigError::FoundersTooFew(voters.len(), listed));
-        }
+        let excluded = exclude(&mut voters, self.found_without.unwrap_or_default(), node_id)?;
         let threads = check_threads(self.threads.unwrap_or_else(|| threads_default(cores)))?;
         let node = NodeConfig {
             cluster: name.unwrap_or_else(|| config::CLUSTER_DEFAULT.to_owned()),
@@ -246,7 +317,29 @@ impl Settings {
             data_dir,
             threads,
             reflection: self.reflection.unwrap_or(true),
+            peer_protocol: self.peer_protocol.unwrap_or_default(),
+            security,
+            discovery,
         })
+    }
+
+    fn security(&self) -> SecurityConfig {
+        SecurityConfig {
+            tls_dir: self.tls_dir.clone(),
+            node_name: self.tls_node_name.as_deref().unwrap_or(NODE_NAME_DEFAULT).to_owned(),
+            access: self.access.clone(),
+            is_insecure: self.insecure.unwrap_or_default(),
+            open_probes: self.open_probes.unwrap_or_default(),
+            audit_log: self.audit_log.clone(),
+        }
+    }
+
+    fn discovery(&self) -> DiscoveryConfig {
+        DiscoveryConfig {
+            announce: self.announce.clone().unwrap_or_default(),
+            multicast_key_file: self.multicast_key_file.clone(),
+            registry_tls_dir: self.registry_tls_dir.clone(),
+        }
     }
 
     /// The id of this node. A single node is node 1 by default; with peers the id is required, or all nodes would be
@@ -260,6 +353,24 @@ impl Settings {
             (None, _) => Ok(NodeId(1)),
         }
     }
+}
+
+/// Takes the nodes of `--found-without` out of `voters`, and returns them.
+fn exclude(
+    voters: &mut BTreeMap<NodeId, String>,
+    absent: Vec<u64>,
+    node_id: NodeId,
+) -> Result<BTreeMap<NodeId, String>, ConfigError> {
+    let listed = voters.len();
+    let mut excluded = BTreeMap::new();
+    for absent in absent.into_iter().map(NodeId) {
+        let address = voters.remove(&absent).filter(|_| absent != node_id);
+        excluded.insert(absent, address.ok_or(ConfigError::FoundWithout(absent))?);
+    }
+    if 2 * voters.len() <= listed && voters.len() < listed {
+        return Err(ConfigError::FoundersTooFew(voters.len(), listed));
+    }
+    Ok(excluded)
 }
 
 const fn check_threads(threads: usize) -> Result<usize, ConfigError> {

@@ -57,8 +57,6 @@ impl Signals {
     /// # Errors
     /// [`Failure`] if the system refuses.
     pub fn catch() -> Result<Self, Failure> {
-        let catch =
-            |kind| signal(kind).map_err(|error| Failure::new(Exit::No, format_args!("cannot catch signals: {error}")));
         Ok(Self {
             interrupt: catch(SignalKind::interrupt())?,
             terminate: catch(SignalKind::terminate())?,
@@ -68,6 +66,15 @@ impl Signals {
             },
             has_come: false,
         })
+    }
+
+    /// Gives SIGHUP to the caller. It does not stop the program any more.
+    ///
+    /// # Errors
+    /// As [`Signals::catch`].
+    pub fn take_hangups(&mut self) -> Result<Stream, Failure> {
+        self.hangup = None;
+        catch(SignalKind::hangup())
     }
 
     /// Waits for the next signal. No signal is lost if the future is dropped.
@@ -81,6 +88,10 @@ impl Signals {
         self.has_come = true;
         stop
     }
+}
+
+fn catch(kind: SignalKind) -> Result<Stream, Failure> {
+    signal(kind).map_err(|error| Failure::new(Exit::No, format_args!("cannot catch signals: {error}")))
 }
 
 /// Completes when `signals` delivers a signal; never if it is `None`.

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 
 use crate::cli::exit::{Exit, Failure, advice};
 use crate::client::Client;
+use crate::error::CallError;
 use crate::limits;
 use crate::raft::Role;
 use crate::status::{NodeStatus, PartitionStatus};
@@ -37,12 +38,18 @@ pub struct ClusterView {
     pub cluster: ClusterId,
     /// One line for each endpoint that was ignored because it belongs to another cluster.
     pub foreign: Vec<String>,
+    /// Whether an endpoint has not accepted the credentials of the client.
+    pub is_denied: bool,
 }
 
 /// Requests the status of the client's endpoints, then of the nodes that these know, and so on: a node that has just
 /// started may know only its leaders, which know the other nodes. Ignores nodes of other clusters.
 pub async fn look(client: &Client, timeout: std::time::Duration) -> ClusterView {
-    let mut answers = request_statuses(client).await;
+    let first = client.administrator().status().await;
+    let is_denied = first
+        .iter()
+        .any(|(_, answer)| answer.as_ref().is_err_and(|error| error.unauthenticated().is_some()));
+    let mut answers = with_texts(first);
     let (mut cluster, mut foreign) = (None, Vec::new());
     for _ in 0..limits::NODES_MAX {
         cluster = cluster.or_else(|| client.shown_cluster(statuses(&answers)));
@@ -51,14 +58,15 @@ pub async fn look(client: &Client, timeout: std::time::Duration) -> ClusterView 
         if others.is_empty() {
             break;
         }
-        let Ok(client) = Client::connect(others).await else {
+        let Ok(client) = client.at(others) else {
             break;
         };
-        answers.extend(request_statuses(&client.with_timeout(timeout)).await);
+        answers.extend(with_texts(client.with_timeout(timeout).administrator().status().await));
     }
     ClusterView {
         cluster: cluster.unwrap_or_default(),
         foreign,
+        is_denied,
         ..ClusterView::of(answers)
     }
 }
@@ -94,8 +102,7 @@ fn leave_out_others(cluster: Option<ClusterId>, is_named: bool, answers: &mut [A
     lines
 }
 
-async fn request_statuses(client: &Client) -> Vec<Answer> {
-    let answers = client.administrator().status().await;
+fn with_texts(answers: Vec<(String, Result<NodeStatus, CallError>)>) -> Vec<Answer> {
     answers
         .into_iter()
         .map(|(endpoint, answer)| (endpoint, answer.map_err(|error| error.to_string())))
@@ -214,7 +221,12 @@ impl ClusterView {
         let reasons = self.nodes.iter().filter_map(|node| node.state.as_ref().err()).cloned();
         let addresses = self.nodes.iter().map(|node| node.address.as_str());
         let advice = advice(&addresses.collect::<Vec<_>>().join(","));
-        let reasons = reasons.collect::<Vec<_>>().join("; ");
+        let mut reasons: Vec<_> = reasons.collect();
+        reasons.dedup();
+        let reasons = reasons.join("; ");
+        if self.is_denied {
+            return Err(Failure::new(Exit::Denied, reasons));
+        }
         Err(Failure::new(
             Exit::Unreachable,
             format_args!("no node replied: {reasons}{advice}"),

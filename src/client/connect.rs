@@ -12,14 +12,15 @@ use super::{Client, ClientEnv, ClientError, GrpcCaller};
 use crate::clock::{BoxFuture, Clock, SystemClock};
 use crate::config::CLIENT_ADDRESS_DEFAULT;
 use crate::env::{Spawn, TokioSpawn};
+use crate::security::Credentials;
 
 impl Client {
     /// A client with the settings of the command line: the endpoints in the variable `KAPU_ENDPOINTS`, by default
-    /// `127.0.0.1:2070`, and the name or id of the cluster in `KAPU_CLUSTER`, if it is set. Otherwise as
-    /// [`Client::connect`].
+    /// `127.0.0.1:2070`, and the name or id of the cluster in `KAPU_CLUSTER`, if it is set. The credentials are
+    /// those of [`Credentials::from_env`]. Otherwise as [`Client::connect`].
     ///
     /// # Errors
-    /// [`ClientError::BadEndpoint`].
+    /// [`ClientError::BadEndpoint`] and [`ClientError::BadCredentials`].
     ///
     /// # Panics
     /// If called outside of a tokio runtime.
@@ -30,17 +31,28 @@ impl Client {
 
     /// A client of the same cluster with connections of its own, for benchmarks.
     #[doc(hidden)]
-    pub async fn connect_again(&self) -> Result<Self, ClientError> {
-        let other = Self::connect([self.endpoints_text()]).await?;
+    pub async fn connect_again(&self, credentials: Credentials) -> Result<Self, ClientError> {
+        let other = Self::connect_with([self.endpoints_text()], credentials).await?;
         if let Some(cluster) = self.cluster().await? {
             other.use_cluster(cluster);
         }
         Ok(other.with_timeout(self.timeout()))
     }
 
+    /// A client of other endpoints, with the same connections, credentials and timeout.
+    #[doc(hidden)]
+    pub fn at<E: Into<String>>(&self, endpoints: impl IntoIterator<Item = E>) -> Result<Self, ClientError> {
+        let seed = self.new_acquisition().0;
+        let env = ClientEnv {
+            seed,
+            ..self.env().clone()
+        };
+        Ok(Self::new(env, endpoints)?.with_timeout(self.timeout()))
+    }
+
     async fn of_settings(endpoints: Option<String>, cluster: Option<String>) -> Result<Self, ClientError> {
         let endpoints = endpoints.unwrap_or_else(|| CLIENT_ADDRESS_DEFAULT.to_owned());
-        let client = Self::connect([endpoints]).await?;
+        let client = Self::connect_with([endpoints], Credentials::from_env()?).await?;
         Ok(match cluster.filter(|cluster| !cluster.is_empty()) {
             Some(cluster) => client.of_cluster(&cluster),
             None => client,
@@ -57,14 +69,33 @@ impl Client {
     ///
     /// # Panics
     /// If called outside of a tokio runtime.
+    pub async fn connect<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Result<Self, ClientError> {
+        Self::connect_with(endpoints, Credentials::default()).await
+    }
+
+    /// As [`Client::connect`], with TLS or a token. With TLS, an endpoint may also be `https://host:port`.
+    ///
+    /// # Errors
+    /// [`ClientError::BadEndpoint`].
+    ///
+    /// # Panics
+    /// If called outside of a tokio runtime.
     #[expect(
         clippy::unused_async,
         reason = "async callers always have a tokio runtime, which this function needs"
     )]
-    pub async fn connect<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Result<Self, ClientError> {
+    pub async fn connect_with<E: Into<String>>(
+        endpoints: impl IntoIterator<Item = E>,
+        credentials: Credentials,
+    ) -> Result<Self, ClientError> {
+        let has_tls = credentials.tls.is_some();
+        let endpoints = endpoints.into_iter().map(|text| match has_tls {
+            true => text.into().replace("https://", ""),
+            false => text.into(),
+        });
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let spawn: Arc<dyn Spawn> = Arc::new(RuntimeSpawn(Handle::current()));
-        let caller = Arc::new(GrpcCaller::new(Arc::clone(&clock), Arc::clone(&spawn)));
+        let caller = Arc::new(GrpcCaller::new(Arc::clone(&clock), Arc::clone(&spawn), credentials));
         let seed = SysRng.try_next_u64().expect("the system has entropy");
         Self::new(
             ClientEnv {

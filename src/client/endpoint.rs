@@ -71,7 +71,7 @@ fn bad(text: &str, reason: &'static str) -> ClientError {
 fn check(text: &str) -> Result<Endpoint, &'static str> {
     let text = text.trim();
     if text.starts_with("https://") {
-        return Err("TLS is not supported; give host:port or http://host:port");
+        return Err("TLS needs the CA of the cluster; set KAPU_TLS_DIR to the folder with its ca.crt");
     }
     let text = text.strip_prefix("http://").unwrap_or(text);
     let text = text.strip_suffix('/').unwrap_or(text);

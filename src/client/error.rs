@@ -4,7 +4,9 @@
 
 use std::time::Duration;
 
+use crate::error::Denied;
 use crate::lock::Outcome;
+use crate::security::FileError;
 use crate::types::{Full, InvalidInput};
 
 /// Why an operation has no outcome.
@@ -13,6 +15,9 @@ pub enum ClientError {
     /// Definite: the request is invalid.
     #[error("invalid input: {0}")]
     InvalidInput(#[from] InvalidInput),
+    /// Definite: the client is not known, or lacks the permission.
+    #[error(transparent)]
+    Denied(#[from] Denied),
     /// Definite: the text is not a valid endpoint.
     #[error("bad endpoint {text:?}: {reason}")]
     BadEndpoint {
@@ -21,6 +26,9 @@ pub enum ClientError {
         /// What is wrong with it.
         reason: &'static str,
     },
+    /// Definite: a file with certificates or a token cannot be used.
+    #[error(transparent)]
+    BadCredentials(#[from] FileError),
     /// Definite: the client could not determine which cluster to use. No request was sent.
     #[error("{0}")]
     WhichCluster(String),

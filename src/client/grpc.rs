@@ -26,6 +26,7 @@ use crate::env::Spawn;
 use crate::error::{AdminError, CallError};
 use crate::limits;
 use crate::lock::{ForcedRelease, Outcome, Request};
+use crate::security::Credentials;
 use crate::status::NodeStatus;
 use crate::types::ClusterId;
 use connection::Connection;
@@ -38,6 +39,7 @@ pub struct GrpcCaller {
     connections: Mutex<BTreeMap<String, Arc<Connection>>>,
     listeners: Arc<Listeners>,
     origin: Uri,
+    credentials: Credentials,
 }
 
 /// Those who learn of forced releases.
@@ -70,7 +72,7 @@ impl fmt::Debug for GrpcCaller {
 impl GrpcCaller {
     /// A caller without connections. Requires a tokio runtime.
     #[must_use]
-    pub fn new(clock: Arc<dyn Clock>, spawn: Arc<dyn Spawn>) -> Self {
+    pub fn new(clock: Arc<dyn Clock>, spawn: Arc<dyn Spawn>, credentials: Credentials) -> Self {
         let connections = Mutex::default();
         Self {
             clock,
@@ -78,16 +80,17 @@ impl GrpcCaller {
             connections,
             listeners: Arc::default(),
             origin: Uri::default(),
+            credentials,
         }
     }
 
     /// The same for the requests that a node forwards to the peer ports of other nodes.
     #[cfg(feature = "node")]
     #[must_use]
-    pub fn between_nodes(clock: Arc<dyn Clock>, spawn: Arc<dyn Spawn>) -> Self {
+    pub fn between_nodes(clock: Arc<dyn Clock>, spawn: Arc<dyn Spawn>, credentials: Credentials) -> Self {
         Self {
             origin: Uri::from_static(crate::wire::FORWARDED_PATH),
-            ..Self::new(clock, spawn)
+            ..Self::new(clock, spawn, credentials)
         }
     }
 
@@ -101,9 +104,7 @@ impl GrpcCaller {
         if connections.len() >= limits::CLIENT_ENDPOINTS_MAX {
             connections.retain(|_, connection| Arc::strong_count(connection) > 1);
         }
-        let (clock, spawn) = (Arc::clone(&self.clock), Arc::clone(&self.spawn));
-        let target = (endpoint, self.origin.clone());
-        let connection = Arc::new(Connection::new(target, clock, spawn, Arc::clone(&self.listeners)));
+        let connection = Arc::new(Connection::new(endpoint, self));
         connections.insert(endpoint.to_owned(), Arc::clone(&connection));
         connection
     }

@@ -22,6 +22,7 @@ use super::guard::Held;
 use crate::clock::{BoxFuture, SUSPEND_CHECK, millis};
 use crate::limits;
 use crate::lock::{Command, Outcome, Request};
+use crate::types::Identity;
 
 /// The limits of [`patience`].
 const PATIENCE_MIN: Duration = Duration::from_millis(50);
@@ -332,6 +333,7 @@ fn keep_alive(locks: &[Numbered]) -> Request {
     Request::Command(Command::KeepAlive {
         holds: locks.iter().map(hold).collect(),
         ttl_ms: millis(locks[0].1.grant.ttl),
+        by: Identity::default(),
     })
 }
 

@@ -3,7 +3,7 @@
 //! Time and randomness are arguments. [`super::router`] chooses the next endpoint. No attempt changes the owner, so
 //! retries are idempotent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::{Rng, RngExt};
@@ -71,6 +71,8 @@ pub struct Retry {
     last: Option<CallError>,
     /// The result of the latest attempt at each endpoint.
     seen: Vec<(String, Seen)>,
+    /// The endpoints that have not accepted the credentials.
+    refusing: BTreeSet<String>,
 }
 
 /// The result of an attempt at one endpoint.
@@ -98,6 +100,7 @@ impl Retry {
             doubt: None,
             last: None,
             seen: Vec::new(),
+            refusing: BTreeSet::new(),
         }
     }
 
@@ -153,7 +156,11 @@ impl Retry {
         ) {
             *self.slow.entry(endpoint.to_owned()).or_default() += 1;
         }
-        let final_ = !error.is_retryable();
+        let final_ = match error.unauthenticated() {
+            // When an endpoint refuses again, the others were tried in between.
+            Some(_) => !self.refusing.insert(endpoint.to_owned()) && self.do_most_refuse(),
+            None => !error.is_retryable(),
+        };
         if self.is_command && !error.is_definite() {
             self.doubt = Some(error.clone());
         }
@@ -174,12 +181,17 @@ impl Retry {
         }
     }
 
+    fn do_most_refuse(&self) -> bool {
+        2 * self.refusing.len() > self.seen.len()
+    }
+
     fn see(&mut self, endpoint: &str, error: &CallError) {
         let seen = match error {
             CallError::Request(RequestError::NotLeader(error)) => {
                 let leader = error.leader.as_ref().map(|leader| leader.address.clone());
                 Seen::NotLeader(error.partition, leader)
             }
+            error if error.unauthenticated().is_some() => Seen::Silent(error.reason()),
             CallError::Request(_) | CallError::QueueFull { .. } => Seen::Answers,
             CallError::Unreachable { reason, .. } | CallError::Lost { reason, .. } => Seen::Silent(reason.clone()),
         };
@@ -229,6 +241,8 @@ impl Retry {
         let is_busy = match self.last {
             Some(CallError::Request(RequestError::InvalidInput(invalid))) => return ClientError::InvalidInput(invalid),
             Some(CallError::Request(RequestError::Full(full))) => return ClientError::Full(full),
+            Some(ref error) if error.unauthenticated().is_some() && !self.do_most_refuse() => false,
+            Some(CallError::Request(RequestError::Denied(denied))) => return denied.into(),
             Some(CallError::Request(RequestError::Overloaded(_) | RequestError::Expired)) => true,
             Some(CallError::QueueFull { .. }) => true,
             _ => false,

@@ -6,7 +6,7 @@
 //! clock, and the number of endpoints and partitions that it keeps is bounded.
 
 use super::endpoint::Endpoint;
-use crate::error::{CallError, LeaderHint, RequestError};
+use crate::error::{CallError, Denied, LeaderHint, RequestError};
 use crate::limits;
 use crate::lock::Request;
 use crate::status::NodeStatus;
@@ -182,7 +182,11 @@ impl Router {
         match error {
             CallError::Unreachable { .. }
             | CallError::Lost { .. }
-            | CallError::Request(RequestError::Stopping | RequestError::OtherCluster(_)) => {
+            | CallError::Request(
+                RequestError::Stopping
+                | RequestError::OtherCluster(_)
+                | RequestError::Denied(Denied::Unauthenticated(_)),
+            ) => {
                 self.suspect(endpoint);
                 false
             }
@@ -201,6 +205,7 @@ impl Router {
                 RequestError::Overloaded(_)
                 | RequestError::Expired
                 | RequestError::Full(_)
+                | RequestError::Denied(Denied::Forbidden(_))
                 | RequestError::InvalidInput(_),
             ) => false,
         }

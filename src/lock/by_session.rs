@@ -8,7 +8,7 @@ use crate::types::Owner;
 
 /// The keys of the holds or waiters of each session. No set is empty.
 #[derive(Clone, Debug)]
-pub(super) struct BySession<K>(BTreeMap<Owner, BTreeSet<K>>);
+pub(super) struct BySession<K>(BTreeMap<String, BTreeSet<K>>);
 
 impl<K> Default for BySession<K> {
     fn default() -> Self {
@@ -19,26 +19,27 @@ impl<K> Default for BySession<K> {
 impl<K: Ord + Clone> BySession<K> {
     /// Adds a key, if `owner` is a session.
     pub fn insert(&mut self, owner: &Owner, key: impl FnOnce() -> K) {
-        if owner.session().is_some() {
-            self.0.entry(owner.clone()).or_default().insert(key());
+        if let Some(session) = owner.session() {
+            self.0.entry(session.to_owned()).or_default().insert(key());
         }
     }
 
     pub fn remove(&mut self, owner: &Owner, key: impl FnOnce() -> K) {
-        let Some(keys) = self.0.get_mut(owner) else { return };
+        let Some(session) = owner.session() else { return };
+        let Some(keys) = self.0.get_mut(session) else { return };
         keys.remove(&key());
         if keys.is_empty() {
-            self.0.remove(owner);
+            self.0.remove(session);
         }
     }
 
     /// The keys of the session with this name, in order.
     pub fn of(&self, session: &str) -> Vec<K> {
-        self.0.get(session.as_bytes()).into_iter().flatten().cloned().collect()
+        self.0.get(session).into_iter().flatten().cloned().collect()
     }
 
     pub fn count(&self, session: &str) -> usize {
-        self.0.get(session.as_bytes()).map_or(0, BTreeSet::len)
+        self.0.get(session).map_or(0, BTreeSet::len)
     }
 
     pub fn is_empty(&self) -> bool {

@@ -1,6 +1,8 @@
 //! The requests of clients. Commands go through the log, queries and watches do not.
 
-use crate::types::{AcquisitionId, ClusterId, FencingToken, Info, Owner, PartitionId, Permits, Resource, Revision};
+use crate::types::{
+    AcquisitionId, ClusterId, FencingToken, Identity, Info, Owner, PartitionId, Permits, Resource, Revision,
+};
 
 /// Which hold of an owner a request refers to.
 ///
@@ -146,6 +148,8 @@ pub enum Command {
         holds: Vec<(Resource, FencingToken)>,
         /// The lease from now, in milliseconds of log time.
         ttl_ms: u64,
+        /// The sender. Holds of other identities count as lost.
+        by: Identity,
     },
     /// Ends a hold without its owner. The token makes sure that no later hold is hit.
     ForceRelease {
@@ -155,6 +159,8 @@ pub enum Command {
         fencing_token: FencingToken,
         /// Whether the lock opens at once, also if the owner wants a lock delay.
         skips_delay: bool,
+        /// The sender, for the audit log.
+        by: Identity,
     },
 }
 
@@ -218,6 +224,17 @@ pub enum Request {
 }
 
 impl Request {
+    /// The same request, sent by `identity`.
+    #[must_use]
+    pub fn sent_by(mut self, identity: &Identity) -> Self {
+        if let Self::Command(command) = &mut self
+            && command.sender() != identity.as_str()
+        {
+            command.set_sender(identity);
+        }
+        self
+    }
+
     /// The lock that the request refers to, or the first one; `None` if it refers to a whole partition.
     #[must_use]
     pub fn resource(&self) -> Option<&Resource> {
@@ -251,6 +268,33 @@ impl Query {
 }
 
 impl Command {
+    /// The name of the identity that has sent the command.
+    #[must_use]
+    pub fn sender(&self) -> &str {
+        match self {
+            Self::KeepAlive { by, .. } | Self::ForceRelease { by, .. } => by.as_str(),
+            Self::Lock(Acquire { owner, .. })
+            | Self::Extend { owner, .. }
+            | Self::Unlock { owner, .. }
+            | Self::Leave { owner, .. }
+            | Self::SetInfo { owner, .. } => owner.identity(),
+        }
+    }
+
+    /// Replaces the identity that has sent the command.
+    pub fn set_sender(&mut self, identity: &Identity) {
+        match self {
+            Self::KeepAlive { by, .. } | Self::ForceRelease { by, .. } => *by = identity.clone(),
+            Self::Lock(Acquire { owner, .. })
+            | Self::Extend { owner, .. }
+            | Self::Unlock { owner, .. }
+            | Self::Leave { owner, .. }
+            | Self::SetInfo { owner, .. } => {
+                *owner = Owner::of(identity, owner.as_bytes()).expect("the bytes were valid before");
+            }
+        }
+    }
+
     /// The lock that the command refers to, or the first one.
     #[must_use]
     pub fn resource(&self) -> &Resource {

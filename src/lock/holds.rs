@@ -125,7 +125,7 @@ pub enum Change {
 
 /// The approximate memory of a hold of `resource` by `owner`, in bytes.
 pub fn cost(resource: &Resource, owner: &Owner, info: &Info) -> usize {
-    limits::HELD_LOCK_COST_BYTES + resource.as_str().len() + owner.as_bytes().len() + info.as_str().len()
+    limits::HELD_LOCK_COST_BYTES + resource.as_str().len() + owner.size() + info.as_str().len()
 }
 
 /// The holds of one lock, ordered by their slots. Most locks have one, and then it needs no memory of its own.

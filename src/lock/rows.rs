@@ -15,6 +15,9 @@
 //!                             length of the name u16, name, length of the owner u16, owner, information: the rest
 //! ```
 //!
+//! If the owner has an identity, 128 is added to the version, and the length of the identity u16 and the identity
+//! follow the owner.
+//!
 //! Version 1 of the counter is used for a table that never succeeded another one (see [`super::succession`]).
 //!
 //! Numbers are little-endian, except the slot, a u32, and the turn, a u64, whose bytes must sort like the numbers. The
@@ -26,7 +29,7 @@ use super::holds::{Hold, Slot};
 use super::waiters::{Turn, Waiter, WaitingRequest};
 use crate::machine::{RestoreError, Row};
 use crate::types::{
-    AcquisitionId, FencingToken, Info, LogTime, Owner, Permits, Resource, check_lock_delay, check_permits,
+    AcquisitionId, FencingToken, Identity, Info, LogTime, Owner, Permits, Resource, check_lock_delay, check_permits,
 };
 
 const COUNTER_KEY: &[u8] = b"c";
@@ -36,6 +39,7 @@ const COUNTER_VERSION: u8 = 1;
 const COUNTER_VERSION_WITH_PAUSE: u8 = 2;
 const HOLD_VERSION: u8 = 4;
 const WAITER_VERSION: u8 = 3;
+const WITH_IDENTITY: u8 = 128;
 
 /// A decoded row.
 #[derive(Debug, PartialEq, Eq)]
@@ -64,8 +68,8 @@ pub(super) fn encode_counter(last_token: FencingToken, paused_until: LogTime) ->
 
 /// The row of a hold.
 pub(super) fn encode_hold(resource: &Resource, hold: &Hold) -> Row {
-    let (owner, info) = (hold.owner.as_bytes(), hold.info.as_str().as_bytes());
-    let mut value = Vec::with_capacity(1 + 4 * 8 + 2 * 4 + 1 + 2 + owner.len() + info.len());
+    let (owner, info) = (&hold.owner, hold.info.as_str().as_bytes());
+    let mut value = Vec::with_capacity(1 + 4 * 8 + 2 * 4 + 1 + 2 + owner.size() + 2 + info.len());
     value.push(HOLD_VERSION);
     value.extend(hold.fencing_token.0.to_le_bytes());
     value.extend(hold.acquisition.0.to_le_bytes());
@@ -74,23 +78,23 @@ pub(super) fn encode_hold(resource: &Resource, hold: &Hold) -> Row {
     value.extend(hold.permits.0.to_le_bytes());
     value.extend(hold.lock_delay_ms.to_le_bytes());
     value.push(u8::from(hold.is_confirmed) | u8::from(hold.is_lost) << 1);
-    put_short(&mut value, owner);
+    put_owner(&mut value, owner);
     value.extend(info);
     row(hold_key(resource, hold.slot), value)
 }
 
 /// The row of a waiter.
 pub(super) fn encode_waiter(turn: Turn, waiter: &Waiter) -> Row {
-    let (name, owner) = (waiter.resource.as_str().as_bytes(), waiter.owner.as_bytes());
+    let (name, owner) = (waiter.resource.as_str().as_bytes(), &waiter.owner);
     let info = waiter.info.as_str().as_bytes();
-    let mut value = Vec::with_capacity(1 + 2 * 8 + 2 * 4 + 2 * 2 + name.len() + owner.len() + info.len());
+    let mut value = Vec::with_capacity(1 + 2 * 8 + 2 * 4 + 2 * 2 + name.len() + owner.size() + 2 + info.len());
     value.push(WAITER_VERSION);
     value.extend(waiter.acquisition.0.to_le_bytes());
     value.extend(waiter.lease_end.0.to_le_bytes());
     value.extend(waiter.permits.0.to_le_bytes());
     value.extend(waiter.lock_delay_ms.to_le_bytes());
     put_short(&mut value, name);
-    put_short(&mut value, owner);
+    put_owner(&mut value, owner);
     value.extend(info);
     row(waiter_key(turn), value)
 }
@@ -121,6 +125,14 @@ fn hold_key(resource: &Resource, slot: Slot) -> Bytes {
     [&[LOCK_KEY_PREFIX][..], name, &slot.to_be_bytes()].concat().into()
 }
 
+fn put_owner(value: &mut Vec<u8>, owner: &Owner) {
+    put_short(value, owner.as_bytes());
+    if !owner.identity().is_empty() {
+        value[0] |= WITH_IDENTITY;
+        put_short(value, owner.identity().as_bytes());
+    }
+}
+
 /// Adds a text or an owner with its length.
 fn put_short(value: &mut Vec<u8>, bytes: &[u8]) {
     let length = u16::try_from(bytes.len()).expect("names and owners have at most 1,024 bytes");
@@ -136,9 +148,10 @@ pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Saved, RestoreError> {
     let Some((&version, value)) = value.split_first() else {
         return refuse("the value is empty");
     };
+    let plain = version & !WITH_IDENTITY;
     match (key.split_first(), version) {
-        (Some((&LOCK_KEY_PREFIX, key)), HOLD_VERSION) => decode_hold(key, value),
-        (Some((&WAITER_KEY_PREFIX, turn)), WAITER_VERSION) => decode_waiter(turn, value),
+        (Some((&LOCK_KEY_PREFIX, key)), _) if plain == HOLD_VERSION => decode_hold(key, version, value),
+        (Some((&WAITER_KEY_PREFIX, turn)), _) if plain == WAITER_VERSION => decode_waiter(turn, version, value),
         (Some((b'c', [])), COUNTER_VERSION | COUNTER_VERSION_WITH_PAUSE) => decode_counter(version, value),
         (Some((&LOCK_KEY_PREFIX | &WAITER_KEY_PREFIX, _) | (b'c', [])), _) => refuse(format!(
             "the row has the version {version}, which this version of kapu does not support"
@@ -162,7 +175,7 @@ fn decode_counter(version: u8, value: &[u8]) -> Result<Saved, RestoreError> {
     }
 }
 
-fn decode_hold(key: &[u8], value: &[u8]) -> Result<Saved, RestoreError> {
+fn decode_hold(key: &[u8], version: u8, value: &[u8]) -> Result<Saved, RestoreError> {
     let Some((name, slot)) = key.split_last_chunk() else {
         return refuse("the key of a lock has no slot");
     };
@@ -176,10 +189,10 @@ fn decode_hold(key: &[u8], value: &[u8]) -> Result<Saved, RestoreError> {
         [flags @ 0..=3, rest @ ..] => (*flags, rest),
         _ => return refuse("the flags of the hold are missing or not known"),
     };
-    let (owner, info) = take_short(value)?;
+    let (owner, info) = take_owner(version, value)?;
     let hold = Hold {
         slot: Slot::from_be_bytes(*slot),
-        owner: Owner::new(owner).or_else(refuse)?,
+        owner,
         acquisition: AcquisitionId(acquisition),
         fencing_token,
         since: LogTime(since),
@@ -194,7 +207,7 @@ fn decode_hold(key: &[u8], value: &[u8]) -> Result<Saved, RestoreError> {
     Ok(Saved::Hold(resource, hold))
 }
 
-fn decode_waiter(turn: &[u8], value: &[u8]) -> Result<Saved, RestoreError> {
+fn decode_waiter(turn: &[u8], version: u8, value: &[u8]) -> Result<Saved, RestoreError> {
     let Ok(turn) = turn.try_into().map(u64::from_be_bytes) else {
         return refuse("the turn of a waiter has not 8 bytes");
     };
@@ -203,10 +216,10 @@ fn decode_waiter(turn: &[u8], value: &[u8]) -> Result<Saved, RestoreError> {
     let (permits, value) = take_permits(value)?;
     let (lock_delay_ms, value) = take_delay(value)?;
     let (name, value) = take_short(value)?;
-    let (owner, info) = take_short(value)?;
+    let (owner, info) = take_owner(version, value)?;
     let waiter = Waiter {
         resource: Resource::new(text(name)?).or_else(refuse)?,
-        owner: Owner::new(owner).or_else(refuse)?,
+        owner,
         acquisition: AcquisitionId(acquisition),
         lease_end: LogTime(lease_end),
         permits,
@@ -219,6 +232,18 @@ fn decode_waiter(turn: &[u8], value: &[u8]) -> Result<Saved, RestoreError> {
 
 fn text(bytes: &[u8]) -> Result<&str, RestoreError> {
     std::str::from_utf8(bytes).or_else(|_| refuse(format!("the text \"{}\" is not UTF-8", bytes.escape_ascii())))
+}
+
+fn take_owner(version: u8, bytes: &[u8]) -> Result<(Owner, &[u8]), RestoreError> {
+    let (owner, rest) = take_short(bytes)?;
+    let (identity, rest) = match version & WITH_IDENTITY {
+        0 => (Identity::default(), rest),
+        _ => match take_short(rest)? {
+            ([], _) => return refuse("the row has the version with an identity, but the identity is empty"),
+            (name, rest) => (Identity::new(text(name)?).or_else(refuse)?, rest),
+        },
+    };
+    Ok((Owner::of(&identity, owner).or_else(refuse)?, rest))
 }
 
 fn take_permits(bytes: &[u8]) -> Result<(Permits, &[u8]), RestoreError> {

@@ -90,11 +90,12 @@ impl Table {
                 is_final,
             } => self.extend(resource, owner, *hold, (*ttl_ms, *is_final)),
             Command::Unlock { resource, owner, hold } => self.unlock(resource, owner, *hold),
-            Command::KeepAlive { holds, ttl_ms } => self.keep_alive(holds, *ttl_ms),
+            Command::KeepAlive { holds, ttl_ms, by } => self.keep_alive(holds, *ttl_ms, by),
             Command::ForceRelease {
                 resource,
                 fencing_token,
                 skips_delay,
+                ..
             } => self.force_release(resource, *fencing_token, *skips_delay),
         };
         self.assert_no_overdue_lease();

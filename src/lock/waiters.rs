@@ -65,7 +65,7 @@ pub(super) struct WaitingRequest {
 
 /// The approximate memory of a waiter for `resource`, in bytes. A leader keeps a copy of its request.
 pub(super) fn cost(resource: &Resource, owner: &Owner, info: &Info) -> usize {
-    let texts = resource.as_str().len() + owner.as_bytes().len() + info.as_str().len();
+    let texts = resource.as_str().len() + owner.size() + info.as_str().len();
     limits::WAITER_COST_BYTES + 2 * texts
 }
 

@@ -1,4 +1,4 @@
-//! The production network: frames over gRPC client streams, and the requests of clients that other nodes forward.
+//! The production network: frames over gRPC or as JSON, and the requests of clients that other nodes forward.
 //!
 //! A frame as encoded by [`crate::wire`] is the gRPC message itself. The receiver replies to a stream only to end it.
 //! Invalid bytes end their stream or connection, never the listener. This module does not decode frames, and connects
@@ -6,6 +6,7 @@
 
 mod codec;
 mod receive;
+mod rest;
 #[cfg(test)]
 mod tests;
 
@@ -20,20 +21,18 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Request;
 use tonic::body::Body;
-use tonic::transport::{Channel, Endpoint, Server};
+use tonic::transport::{Endpoint, Server};
 
 use crate::clock::BoxFuture;
-use crate::env::{FrameHandler, FrameSink, Network, NetworkError};
+use crate::env::{FrameHandler, FrameSink, Network, NetworkError, Refusal};
 use crate::limits;
-use crate::server::{self, Bounds, describe, descriptors_max};
+use crate::security::channel::{self, Channel, describe};
+use crate::security::{Security, TlsFailure};
+use crate::server::{self, Bounds, descriptors_max};
 use crate::wire::decode_refusal;
 use codec::RawCodec;
 use receive::{FrameService, PeerService};
 
-/// The only method of the service.
-const FRAMES_PATH: &str = "/kapu.v1.RaftService/Frames";
-/// The timeout of a connection attempt.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A keep-alive ping is sent after this time without data, and has the same timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// The number of frames between a sender and its stream. It is small, because waiting messages can still be combined
@@ -53,10 +52,38 @@ pub trait ForwardedRequests: Send + Sync {
 /// Set when the node serves clients.
 type Forwarded = Arc<OnceLock<Arc<dyn ForwardedRequests>>>;
 
-/// gRPC over TCP. Clones serve the same requests.
+/// How a node sends its frames. Each node receives both forms.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
+#[cfg_attr(feature = "cli", derive(clap::ValueEnum))]
+#[serde(rename_all = "lowercase")]
+pub enum PeerProtocol {
+    /// Protobuf in a gRPC stream.
+    #[default]
+    Grpc,
+    /// Lines of JSON in the body of a `POST`, over HTTP/2.
+    Rest,
+}
+
+impl PeerProtocol {
+    /// The protocols that the port for peers serves.
+    pub const ALL: [Self; 2] = [Self::Grpc, Self::Rest];
+
+    /// The path that receives the frames.
+    #[must_use]
+    pub const fn path(self) -> &'static str {
+        match self {
+            Self::Grpc => "/kapu.v1.RaftService/Frames",
+            Self::Rest => "/v1/raft/frames",
+        }
+    }
+}
+
+/// HTTP/2 over TCP. The default has no TLS and no authentication. Clones serve the same requests.
 #[derive(Clone, Default)]
 pub struct GrpcNetwork {
     forwarded: Forwarded,
+    pub(crate) security: Security,
+    protocol: PeerProtocol,
 }
 
 impl fmt::Debug for GrpcNetwork {
@@ -66,6 +93,16 @@ impl fmt::Debug for GrpcNetwork {
 }
 
 impl GrpcNetwork {
+    /// A network with this security, which also applies to the port for clients.
+    #[must_use]
+    pub fn new(security: Security, protocol: PeerProtocol) -> Self {
+        Self {
+            forwarded: Forwarded::default(),
+            security,
+            protocol,
+        }
+    }
+
     /// Executes the requests that other nodes forward to this one, from now on. Only the first call has an effect.
     pub fn serve_forwarded(&self, requests: Arc<dyn ForwardedRequests>) {
         let _ = self.forwarded.set(requests);
@@ -74,15 +111,30 @@ impl GrpcNetwork {
 
 impl Network for GrpcNetwork {
     fn dial(&self, address: String) -> BoxFuture<'static, Result<Box<dyn FrameSink>, NetworkError>> {
+        let (credentials, protocol) = (self.security.credentials.clone(), self.protocol);
         Box::pin(async move {
-            let channel = connect(&address).await.map_err(|error| NetworkError::Unreachable {
-                reason: describe(&error),
+            let failure = TlsFailure::default();
+            let channel = channel::connect(&address, &credentials, &failure, configure).await;
+            let channel = channel.map_err(|reason| NetworkError::Unreachable {
+                reason,
                 address: address.clone(),
             })?;
             let (frames, stream) = mpsc::channel(FRAMES_IN_FLIGHT);
+            let call = async move {
+                let ending = match protocol {
+                    PeerProtocol::Grpc => call(channel, ReceiverStream::new(stream)).await,
+                    PeerProtocol::Rest => rest::call(channel, ReceiverStream::new(stream)).await,
+                };
+                let reason = match ending {
+                    Ending::Refused(refusal) => return NetworkError::Refused { address, refusal },
+                    Ending::Stopped => "the peer is stopping".to_owned(),
+                    Ending::Broken(reason) => failure.get().cloned().unwrap_or(reason),
+                };
+                NetworkError::Unreachable { address, reason }
+            };
             let sink = GrpcSink {
                 frames,
-                call: Box::pin(call(channel, address, ReceiverStream::new(stream))),
+                call: Box::pin(call),
                 broken: None,
             };
             Ok(Box::new(sink) as Box<dyn FrameSink>)
@@ -95,18 +147,18 @@ impl Network for GrpcNetwork {
         handler: Arc<dyn FrameHandler>,
         stop: BoxFuture<'static, ()>,
     ) -> BoxFuture<'static, Result<BoxFuture<'static, ()>, NetworkError>> {
-        let forwarded = Arc::clone(&self.forwarded);
+        let network = self.clone();
         Box::pin(async move {
             let listener = server::bind(&address).await?;
-            Ok(Box::pin(serve(listener, handler, forwarded, stop)) as BoxFuture<'static, ()>)
+            Ok(Box::pin(serve(listener, handler, network, stop)) as BoxFuture<'static, ()>)
         })
     }
 }
 
-async fn serve(
+pub(crate) async fn serve(
     listener: TcpListener,
     handler: Arc<dyn FrameHandler>,
-    forwarded: Forwarded,
+    network: GrpcNetwork,
     stop: BoxFuture<'static, ()>,
 ) {
     let server = Server::builder()
@@ -114,45 +166,42 @@ async fn serve(
         .initial_connection_window_size(CONNECTION_WINDOW)
         .http2_keepalive_interval(Some(KEEP_ALIVE))
         .http2_keepalive_timeout(Some(KEEP_ALIVE));
-    let bounds = Bounds::for_peers(limits::peer_connections(descriptors_max()));
+    let bounds = Bounds::for_peers(limits::peer_connections(descriptors_max()), &network.security);
     let service = |stopped| PeerService {
         frames: FrameService { handler, stopped },
-        forwarded,
+        network,
     };
     server::serve(server, listener, bounds, service, stop).await;
 }
 
-async fn connect(address: &str) -> Result<Channel, tonic::transport::Error> {
-    Endpoint::from_shared(format!("http://{address}"))?
-        .tcp_nodelay(true)
-        .connect_timeout(DIAL_TIMEOUT)
+fn configure(endpoint: Endpoint) -> Endpoint {
+    endpoint
+        .connect_timeout(2 * limits::CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE)
         .keep_alive_while_idle(true)
-        .connect()
-        .await
+}
+
+/// Why a stream of frames has ended.
+enum Ending {
+    /// One of the two nodes has ended it in order.
+    Stopped,
+    Refused(Refusal),
+    Broken(String),
 }
 
 /// Sends frames until the peer replies, which it does only to end the stream.
-async fn call(channel: Channel, address: String, frames: ReceiverStream<Bytes>) -> NetworkError {
+async fn call(channel: Channel, frames: ReceiverStream<Bytes>) -> Ending {
     let mut grpc = tonic::client::Grpc::new(channel);
     if let Err(error) = grpc.ready().await {
-        let reason = describe(&error);
-        return NetworkError::Unreachable { address, reason };
+        return Ending::Broken(describe(&error));
     }
-    let path = PathAndQuery::from_static(FRAMES_PATH);
+    let path = PathAndQuery::from_static(PeerProtocol::Grpc.path());
     match grpc.client_streaming(Request::new(frames), path, RawCodec).await {
-        Err(status) => match decode_refusal(status.details()) {
-            Ok(refusal) => NetworkError::Refused { address, refusal },
-            Err(_) => NetworkError::Unreachable {
-                address,
-                reason: describe(&status),
-            },
-        },
-        Ok(_) => NetworkError::Unreachable {
-            address,
-            reason: "the peer is stopping".to_owned(),
-        },
+        Err(status) => {
+            decode_refusal(status.details()).map_or_else(|_| Ending::Broken(describe(&status)), Ending::Refused)
+        }
+        Ok(_) => Ending::Stopped,
     }
 }
 

@@ -30,7 +30,7 @@ mod tests;
 pub use accepted::describe_unconfirmed;
 pub use founding::Founding;
 pub use gate::Gate;
-pub use grpc::{ForwardedRequests, GrpcNetwork};
+pub use grpc::{ForwardedRequests, GrpcNetwork, PeerProtocol};
 pub use inbound::Inbound;
 pub use memory::MemoryNetwork;
 pub use peer::Peers;

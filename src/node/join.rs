@@ -66,6 +66,18 @@ impl NodeBuilder {
         (self.config.cluster, self.config.partitions) = (home.cluster, home.partitions);
         Ok(self.start().await?)
     }
+
+    /// The first half of [`NodeBuilder::join`], for a node without a cluster: waits until `cluster` has admitted it.
+    /// The future may be dropped, to try again with other addresses of the same cluster.
+    ///
+    /// # Errors
+    /// As [`NodeBuilder::join`].
+    pub async fn request_admission(&self, cluster: &Administrator, note: OnProgress<'_>) -> Result<(), JoinError> {
+        if let (storage_id, None) = storage::prepare(&self.env).map_err(StartError::from)? {
+            wait_for_admission(&self.env, &self.config, storage_id, cluster, note).await?;
+        }
+        Ok(())
+    }
 }
 
 /// How long a node that was already admitted waits for the cluster before it starts.

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::audit::record;
 use crate::machine::{Answer, NewMachine, Outbox, RestoreError, Row, StateMachine, Ticket};
-use crate::map::ClusterMap;
+use crate::map::{ClusterMap, MapCommand, MapOutcome};
 use crate::types::{LogTime, PartitionId};
 use crate::wire::{decode_map, decode_map_command, encode_map};
 
@@ -52,6 +53,22 @@ impl MapMachine {
     }
 }
 
+/// Records a command that has changed the map, if it has changed the members.
+fn audit(command: &MapCommand, outcome: &MapOutcome, revision: u64, at_ms: u64) {
+    let (event, nodes) = match (command, outcome) {
+        (MapCommand::Found { nodes, .. }, _) => ("node-founded", nodes.keys().collect()),
+        (MapCommand::Admit { .. }, MapOutcome::Admitted(id)) => ("node-admitted", vec![id]),
+        (MapCommand::Remove { id }, _) => ("node-leaving", vec![id]),
+        (MapCommand::Keep { id }, _) => ("node-kept", vec![id]),
+        (MapCommand::Forget { id, .. }, _) => ("node-removed", vec![id]),
+        (MapCommand::Recover { id, .. }, _) => ("node-recovered", vec![id]),
+        (MapCommand::Admit { .. } | MapCommand::Update { .. } | MapCommand::Raise { .. }, _) => return,
+    };
+    for node in nodes {
+        record!(at_ms, event, node = node.0, revision);
+    }
+}
+
 impl StateMachine for MapMachine {
     /// The first call comes after a restored snapshot has been installed: a map that is still being received is not
     /// published.
@@ -67,6 +84,7 @@ impl StateMachine for MapMachine {
         let before = self.map.revision;
         let outcome = self.map.apply(&command);
         if self.map.revision > before {
+            audit(&command, &outcome, self.map.revision, out.at_ms());
             (self.is_saved, self.is_published) = (false, false);
             self.publish();
         }
@@ -110,7 +128,7 @@ mod tests {
     use std::sync::Mutex;
 
     use super::*;
-    use crate::map::{MapCommand, MapNode};
+    use crate::map::MapNode;
     use crate::types::{ClusterId, NodeId};
     use crate::wire::encode_map_command;
 

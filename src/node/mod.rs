@@ -119,7 +119,7 @@ pub use crate::env::Env;
 pub use crate::error::PartitionError;
 pub use crate::events::{Events, Lagged, NodeEvent};
 pub use crate::machine::{Answer, Outbox, Recovery, RestoreError, Row, StateEvent, StateMachine, Ticket};
-pub use crate::network::MemoryNetwork;
+pub use crate::network::{GrpcNetwork, MemoryNetwork, PeerProtocol};
 pub use crate::partition::{WatchRequest, Watched};
 #[doc(inline)]
 pub use crate::storage;

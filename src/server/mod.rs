@@ -1,6 +1,9 @@
 //! Serves gRPC connections, for the API and for peers: one accept loop with limits, and a clean stop.
 
 mod accept;
+mod connection;
+mod handshake;
+mod slots;
 #[cfg(test)]
 mod tests;
 
@@ -10,14 +13,15 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::transport::Server;
 
 use crate::clock::{BoxFuture, Clock as _, SystemClock};
 use crate::env::NetworkError;
-pub use accept::{Bounds, ConnectionState, descriptors_max};
+use crate::security::channel::describe;
+pub use accept::{Bounds, Reports, descriptors_max};
+pub use connection::ConnectionState;
 
 /// How long open connections may take to close when the listener stops.
 const STOP_GRACE: Duration = Duration::from_secs(2);
@@ -65,17 +69,5 @@ pub async fn serve<S>(
             tracing::error!(error = describe(&error), "a listener ended");
         },
         () = grace => tracing::debug!("connections are still open; left behind"),
-    }
-}
-
-/// The text of the innermost cause: the outer errors say only "transport error", or contain the cause in debug format.
-pub fn describe(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut deepest = error;
-    while let Some(source) = deepest.source() {
-        deepest = source;
-    }
-    match deepest.downcast_ref::<Status>() {
-        Some(status) => status.message().to_owned(),
-        None => deepest.to_string(),
     }
 }

@@ -5,6 +5,7 @@ use tokio::net::TcpStream;
 
 use super::*;
 use crate::env::{Spawn as _, TokioSpawn};
+use crate::security::Security;
 
 /// Whether the other side keeps the connection open for some time.
 async fn stays_open(stream: &mut TcpStream) -> bool {
@@ -26,8 +27,8 @@ async fn a_connection_to_the_port_for_peers_must_bring_a_frame() {
         let (accepted, mut connections) = mpsc::channel(8);
         let bounds = Bounds {
             start_max: Duration::from_millis(50),
-            is_for_peers,
-            ..Bounds::for_clients(2)
+            needs_introduction: is_for_peers,
+            ..Bounds::for_clients(2, &Security::default())
         };
         TokioSpawn.spawn("accept", Box::pin(accept::accept(listener, bounds, accepted)));
         let mut idle = TcpStream::connect(address).await.unwrap();
@@ -51,7 +52,11 @@ async fn a_full_port_closes_new_connections_and_keeps_the_others() {
     let (accepted, mut connections) = mpsc::channel(8);
     TokioSpawn.spawn(
         "accept",
-        Box::pin(accept::accept(listener, Bounds::for_clients(2), accepted)),
+        Box::pin(accept::accept(
+            listener,
+            Bounds::for_clients(2, &Security::default()),
+            accepted,
+        )),
     );
     let mut first = TcpStream::connect(address).await.unwrap();
     let held = connections.recv().await.unwrap();

@@ -98,10 +98,10 @@ impl Forwarder {
         };
         let deadline = self.now().saturating_add(timeout);
         match request {
-            Request::Command(Command::KeepAlive { holds, ttl_ms }) => {
+            Request::Command(Command::KeepAlive { holds, ttl_ms, by }) => {
                 let (sender, result) = oneshot::channel();
                 let reply = Box::new(move |result| drop(sender.send(result)));
-                let parts = keep_alive::split(holds, ttl_ms, self.node().partitions(), reply);
+                let parts = keep_alive::split(holds, (ttl_ms, by), self.node().partitions(), reply);
                 let parts: Vec<_> = parts.map(|part| self.renew(part, deadline)).collect();
                 join_all(parts).await;
                 result.await.unwrap_or(Err(LOST))
@@ -197,7 +197,9 @@ impl Forwarder {
             CallError::Lost { .. } => LOST,
             CallError::QueueFull { .. } => RequestError::Expired,
             CallError::Unreachable { .. }
-            | CallError::Request(RequestError::Stopping | RequestError::OtherCluster(_)) => self.no_leader(partition),
+            | CallError::Request(RequestError::Stopping | RequestError::OtherCluster(_) | RequestError::Denied(_)) => {
+                self.no_leader(partition)
+            }
             CallError::Request(error) => error,
         })
     }

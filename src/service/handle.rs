@@ -56,8 +56,8 @@ impl LockHandle {
     pub fn submit(&self, request: Request, timeout: Duration, reply: OutcomeCallback) {
         let partitions = self.0.partitions();
         match request {
-            Request::Command(Command::KeepAlive { holds, ttl_ms }) => {
-                for (partition, command, reply) in keep_alive::split(holds, ttl_ms, partitions, reply) {
+            Request::Command(Command::KeepAlive { holds, ttl_ms, by }) => {
+                for (partition, command, reply) in keep_alive::split(holds, (ttl_ms, by), partitions, reply) {
                     self.replicate(partition, command, timeout, reply);
                 }
             }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use super::OutcomeCallback;
 use crate::error::RequestError;
 use crate::lock::{Command, Outcome};
-use crate::types::{FencingToken, PartitionId, Resource};
+use crate::types::{FencingToken, Identity, PartitionId, Resource};
 
 /// The command for one partition, and the callback for its outcome.
 pub type Part = (PartitionId, Command, OutcomeCallback);
@@ -17,7 +17,7 @@ pub type Part = (PartitionId, Command, OutcomeCallback);
 /// If no part succeeds, it gets the first error.
 pub fn split(
     holds: Vec<(Resource, FencingToken)>,
-    ttl_ms: u64,
+    (ttl_ms, by): (u64, Identity),
     partitions: u32,
     reply: OutcomeCallback,
 ) -> impl Iterator<Item = Part> {
@@ -44,7 +44,8 @@ pub fn split(
             }
         };
         let callback: OutcomeCallback = Box::new(add);
-        (partition, Command::KeepAlive { holds, ttl_ms }, callback)
+        let by = by.clone();
+        (partition, Command::KeepAlive { holds, ttl_ms, by }, callback)
     })
 }
 
@@ -114,7 +115,7 @@ mod tests {
         ];
         let (sender, answers) = std::sync::mpsc::channel();
         let reply = Box::new(move |result| sender.send(result).unwrap());
-        for ((_, command, callback), result) in split(holds, 1000, 2, reply).zip(results) {
+        for ((_, command, callback), result) in split(holds, (1000, Identity::default()), 2, reply).zip(results) {
             assert!(matches!(command, Command::KeepAlive { holds, .. } if holds.len() == 2));
             assert!(answers.try_recv().is_err(), "the answer is complete too early");
             callback(result);

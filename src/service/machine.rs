@@ -8,12 +8,13 @@ use std::num::NonZeroUsize;
 
 use bytes::Bytes;
 
+use super::audit;
 use super::owners::Owners;
 use crate::clock::millis;
 use crate::limits;
 use crate::lock::{Change, Command, Succession, Table};
 use crate::machine::{Answer, Growth, Outbox, Recovery, RestoreError, Row, StateMachine, Ticket};
-use crate::types::{FencingToken, Full, LogTime};
+use crate::types::{FencingToken, Full, LogTime, PartitionId};
 use crate::wire::lock::{self, Logged};
 
 /// If at least this much memory is free, the leader does not decode each command before it enters the log: one command
@@ -22,11 +23,14 @@ const ROOM_AMPLE_BYTES: usize = 1024 * 1024;
 
 /// The state machine of a lock partition.
 pub struct LockMachine {
+    partition: PartitionId,
     table: Table,
     /// Tokens below this one are not granted. It is a setting of one node, so it takes effect through a command in the
     /// log.
     first_token: FencingToken,
     limits: Limits,
+    /// The table comes from saved rows, and the audit log does not say that yet.
+    is_restored: bool,
 }
 
 /// The limits that an operator has set. They affect only which commands a leader accepts.
@@ -42,12 +46,14 @@ pub struct Limits {
 
 impl LockMachine {
     /// An empty state machine that grants no token below `first_token` after this node has become leader.
-    pub fn new(limits: Limits, first_token: FencingToken) -> Self {
+    pub fn new(partition: PartitionId, limits: Limits, first_token: FencingToken) -> Self {
         let mut table = Table::default();
         if limits.owners.is_some() {
             table.watch_owners();
         }
         Self {
+            partition,
+            is_restored: false,
             table,
             first_token,
             limits,
@@ -87,8 +93,11 @@ impl LockMachine {
     }
 
     /// After each change of the table: answers the callers that have waited, reports the events, and counts the owners.
-    fn finish(&mut self, out: &mut Outbox) {
-        self.table.take_events().for_each(|event| out.event(event));
+    fn finish(&mut self, sender: &str, out: &mut Outbox) {
+        for event in self.table.take_events() {
+            audit::event(self.partition, out.at_ms(), &event, sender);
+            out.event(event);
+        }
         for (ticket, outcome) in self.table.take_answers() {
             out.answer(ticket, outcome);
         }
@@ -118,24 +127,30 @@ impl Drop for LockMachine {
 
 impl StateMachine for LockMachine {
     fn advance(&mut self, now: LogTime, out: &mut Outbox) {
-        self.table.keep_events(out.keeps_events());
+        if out.at_ms() > 0 && std::mem::take(&mut self.is_restored) {
+            audit::restored(self.partition, out.at_ms(), &self.table);
+        }
+        self.table.keep_events(out.keeps_events() || crate::audit::is_enabled());
         self.table.advance(now);
-        self.finish(out);
+        self.finish("", out);
     }
 
     fn apply(&mut self, now: LogTime, ticket: Ticket, bytes: &[u8], out: &mut Outbox) {
         match lock::decode_logged(bytes) {
             Err(error) => out.stop_at(ticket, error),
-            Ok(Logged::Command(command)) => match self.table.apply(now, ticket, &command) {
-                Some(outcome) => out.answer(ticket, outcome),
-                None => out.wait(ticket, bytes),
-            },
+            Ok(Logged::Command(command)) => {
+                match self.table.apply(now, ticket, &command) {
+                    Some(outcome) => out.answer(ticket, outcome),
+                    None => out.wait(ticket, bytes),
+                }
+                self.finish(command.sender(), out);
+            }
             Ok(Logged::Succession(succession)) => {
                 self.table.succeed(now, &succession);
                 out.answer(ticket, ());
+                self.finish("", out);
             }
         }
-        self.finish(out);
     }
 
     fn bytes(&self) -> usize {
@@ -232,6 +247,7 @@ impl StateMachine for LockMachine {
     }
 
     fn restore(&mut self, key: &[u8], value: &[u8]) -> Result<(), RestoreError> {
+        self.is_restored = true;
         // Owners are counted by the first `advance`: until then, another machine may still be in use.
         self.table.restore(key, value)
     }

@@ -3,6 +3,7 @@
 //! It uses only the public interface of [`crate::node`]. It encodes commands, and uses the resource
 //! as the key that selects the partition. The rules of locking are in [`crate::lock`].
 
+mod audit;
 mod forward;
 mod handle;
 mod keep_alive;
@@ -33,7 +34,7 @@ pub fn machines(first_token: FencingToken) -> NewMachine {
         waiters_max: NonZeroUsize::MAX,
         owners: None,
     };
-    Arc::new(move |_| Box::new(LockMachine::new(limits.clone(), first_token)))
+    Arc::new(move |partition| Box::new(LockMachine::new(partition, limits.clone(), first_token)))
 }
 
 /// A node that replicates locks and is not started yet. Its cluster grants no fencing token below `first_token`.
@@ -44,8 +45,8 @@ pub fn builder(env: Env, config: NodeConfig, first_token: FencingToken) -> NodeB
         waiters_max: config.lock_waiters_max,
         owners: config.owner_locks_max.map(Owners::new),
     };
-    Node::builder(env, config, move |_| {
-        Box::new(LockMachine::new(limits.clone(), first_token))
+    Node::builder(env, config, move |partition| {
+        Box::new(LockMachine::new(partition, limits.clone(), first_token))
     })
 }
 

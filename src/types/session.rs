@@ -2,9 +2,7 @@
 //!
 //! A session is a lock that owns other locks. `lock/table/sessions.rs` has the rules.
 
-use std::borrow::Borrow;
-
-use super::{Owner, Resource};
+use super::{Identity, Owner, PartitionId, Resource};
 
 /// The beginning of the name of a session. The number of its partition and a slash follow: `.session/7/worker`.
 pub const SESSION_PREFIX: &str = ".session/";
@@ -21,22 +19,34 @@ impl Owner {
     /// The name of the session, if this owner is one.
     #[must_use]
     pub fn session(&self) -> Option<&str> {
-        let is_session = self.0.starts_with(SESSION_PREFIX.as_bytes());
-        is_session.then(|| str::from_utf8(&self.0).ok())?
+        let is_session = self.as_bytes().starts_with(SESSION_PREFIX.as_bytes());
+        is_session.then(|| str::from_utf8(self.as_bytes()).ok())?
     }
 }
 
-/// So a map with owners can be searched for the name of a session.
-impl Borrow<[u8]> for Owner {
-    fn borrow(&self) -> &[u8] {
-        &self.0
+impl Identity {
+    /// The beginning of the names of its private sessions, which no other identity may use: `.session/7/@billing/`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sessions_prefix(&self, partition: PartitionId) -> String {
+        match self.as_str() {
+            "" => format!("{SESSION_PREFIX}{partition}/"),
+            name => format!("{SESSION_PREFIX}{partition}/@{name}/"),
+        }
+    }
+
+    /// The name of the identity, if `name` begins like a private session.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_session(name: &str) -> Option<&str> {
+        let (_, rest) = name.strip_prefix(SESSION_PREFIX)?.split_once('/')?;
+        Some(rest.strip_prefix('@')?.split_once('/')?.0)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::PartitionId;
 
     #[test]
     fn a_session_is_in_the_partition_that_it_names() {

@@ -4,7 +4,7 @@
 //! only for display and is not decoded. If the kind is unknown, the caller must treat the reply as lost.
 
 use super::{DecodeError, pb};
-use crate::error::{LeaderHint, NotLeader, Overloaded, RequestError};
+use crate::error::{Denied, LeaderHint, NotLeader, Overloaded, RequestError};
 use crate::types::{ClusterId, Full, InvalidInput, NodeId, PartitionId};
 use pb::failure::Code;
 use pb::invalid_input::Kind;
@@ -42,6 +42,8 @@ pub(super) fn encode_failure(error: &RequestError) -> pb::Failure {
             failure.cluster_id = cluster.0;
             Code::OtherCluster
         }
+        RequestError::Denied(Denied::Unauthenticated(_)) => Code::Unauthenticated,
+        RequestError::Denied(Denied::Forbidden(_)) => Code::Forbidden,
         RequestError::Expired => Code::Expired,
         RequestError::Stopping => Code::Stopping,
         RequestError::Unknown(_) => Code::Unknown,
@@ -65,6 +67,7 @@ fn encode_input(input: &InvalidInput) -> pb::InvalidInput {
         InvalidInput::EmptyResource => (Kind::EmptyResource, 0),
         InvalidInput::LongResource(length) => (Kind::LongResource, length as u64),
         InvalidInput::EmptyOwner => (Kind::EmptyOwner, 0),
+        InvalidInput::BadIdentity => (Kind::BadIdentity, 0),
         InvalidInput::LongOwner(length) => (Kind::LongOwner, length as u64),
         InvalidInput::BadTtl(ttl_ms) => (Kind::BadTtl, ttl_ms),
         InvalidInput::LongInfo(length) => (Kind::LongInfo, length as u64),
@@ -94,6 +97,8 @@ pub(super) fn decode_failure(failure: &pb::Failure) -> Result<RequestError, Deco
         Code::SessionFull => Full::Session(failure.limit).into(),
         Code::WatchersFull => Full::Watchers(failure.limit).into(),
         Code::OtherCluster => RequestError::OtherCluster(ClusterId(failure.cluster_id)),
+        Code::Unauthenticated => Denied::Unauthenticated(failure.message.clone()).into(),
+        Code::Forbidden => Denied::Forbidden(failure.message.clone()).into(),
         Code::Expired => RequestError::Expired,
         Code::Stopping => RequestError::Stopping,
         Code::Unknown => RequestError::Unknown("the node does not know the outcome"),
@@ -120,6 +125,7 @@ fn decode_input(input: pb::InvalidInput) -> Result<InvalidInput, DecodeError> {
         Kind::EmptyResource => InvalidInput::EmptyResource,
         Kind::LongResource => InvalidInput::LongResource(length),
         Kind::EmptyOwner => InvalidInput::EmptyOwner,
+        Kind::BadIdentity => InvalidInput::BadIdentity,
         Kind::LongOwner => InvalidInput::LongOwner(length),
         Kind::BadTtl => InvalidInput::BadTtl(input.value),
         Kind::LongInfo => InvalidInput::LongInfo(length),

@@ -11,7 +11,7 @@ use super::writer::{self, Value};
 use super::{DecodeError, pb};
 use crate::lock::{Acquire, Command, HoldId, ListRange, Query, Succession};
 use crate::types::{
-    AcquisitionId, FencingToken, Info, InvalidInput, Owner, PartitionId, Permits, Resource, SESSION_PREFIX,
+    AcquisitionId, FencingToken, Identity, Info, InvalidInput, Owner, PartitionId, Permits, Resource, SESSION_PREFIX,
     check_lock_delay, check_permits, check_prefix, check_ttl,
 };
 
@@ -52,13 +52,15 @@ pub fn encode_succession(succession: &Succession) -> Bytes {
 #[must_use]
 pub fn encode_command(command: &Command) -> Bytes {
     let resource = || Value::Bytes(command.resource().as_str().as_bytes());
+    let sender = (14, Value::Bytes(command.sender().as_bytes()));
     match command {
-        Command::Lock(wanted) => encode_lock(wanted),
+        Command::Lock(wanted) => encode_lock(wanted, sender),
         Command::Leave { owner, acquisition, .. } => writer::message(&[
             (1, Value::Varint(LEAVE)),
             (2, resource()),
             (3, Value::Bytes(owner.as_bytes())),
             (5, Value::Fixed64(acquisition.0)),
+            sender,
         ]),
         Command::SetInfo {
             owner,
@@ -71,6 +73,7 @@ pub fn encode_command(command: &Command) -> Bytes {
             (3, Value::Bytes(owner.as_bytes())),
             (6, Value::Varint(fencing_token.0)),
             (10, Value::Bytes(info.as_str().as_bytes())),
+            sender,
         ]),
         Command::Extend {
             owner,
@@ -88,6 +91,7 @@ pub fn encode_command(command: &Command) -> Bytes {
                 (5, Value::Fixed64(acquisition)),
                 (6, Value::Varint(fencing_token)),
                 (13, Value::Varint((*is_final).into())),
+                sender,
             ])
         }
         Command::Unlock { owner, hold, .. } => {
@@ -98,9 +102,10 @@ pub fn encode_command(command: &Command) -> Bytes {
                 (3, Value::Bytes(owner.as_bytes())),
                 (5, Value::Fixed64(acquisition)),
                 (6, Value::Varint(fencing_token)),
+                sender,
             ])
         }
-        Command::KeepAlive { holds, ttl_ms } => encode_keep_alive(holds, *ttl_ms),
+        Command::KeepAlive { holds, ttl_ms, .. } => encode_keep_alive(holds, *ttl_ms, sender),
         Command::ForceRelease {
             fencing_token,
             skips_delay,
@@ -110,11 +115,12 @@ pub fn encode_command(command: &Command) -> Bytes {
             (2, resource()),
             (6, Value::Varint(fencing_token.0)),
             (13, Value::Varint((*skips_delay).into())),
+            sender,
         ]),
     }
 }
 
-fn encode_lock(wanted: &Acquire) -> Bytes {
+fn encode_lock(wanted: &Acquire, sender: (u32, Value<'_>)) -> Bytes {
     writer::message(&[
         (1, Value::Varint(if wanted.waits { LOCK } else { TRY_LOCK })),
         (2, Value::Bytes(wanted.resource.as_str().as_bytes())),
@@ -124,13 +130,15 @@ fn encode_lock(wanted: &Acquire) -> Bytes {
         (9, Value::Varint(permits_to_part(wanted.permits).into())),
         (10, Value::Bytes(wanted.info.as_str().as_bytes())),
         (12, Value::Varint(wanted.lock_delay_ms.into())),
+        sender,
     ])
 }
 
-fn encode_keep_alive(holds: &[(Resource, FencingToken)], ttl_ms: u64) -> Bytes {
+fn encode_keep_alive(holds: &[(Resource, FencingToken)], ttl_ms: u64, sender: (u32, Value<'_>)) -> Bytes {
     let holds: Vec<_> = holds.iter().map(encode_hold).collect();
     let mut fields = vec![(1, Value::Varint(KEEP_ALIVE)), (4, Value::Varint(ttl_ms))];
     fields.extend(holds.iter().map(|hold| (11, Value::Bytes(hold))));
+    fields.push(sender);
     writer::message(&fields)
 }
 
@@ -207,6 +215,7 @@ struct Parts<'a> {
     holds: Vec<(Resource, FencingToken)>,
     lock_delay_ms: u64,
     skips_delay: bool,
+    identity: &'a str,
 }
 
 impl<'a> Parts<'a> {
@@ -227,6 +236,7 @@ impl<'a> Parts<'a> {
                 11 => parts.holds.push(decode_hold(field.bytes()?)?),
                 12 => parts.lock_delay_ms = field.varint()?,
                 13 => parts.skips_delay = field.varint()? != 0,
+                14 => parts.identity = field.text()?,
                 _ => {}
             }
         }
@@ -234,11 +244,12 @@ impl<'a> Parts<'a> {
     }
 
     fn into_command(self) -> Result<Command, DecodeError> {
+        let by = Identity::new(self.identity)?;
         if self.kind == KEEP_ALIVE {
             let (holds, ttl_ms) = (self.holds, check_ttl(self.ttl_ms)?);
             return match holds.is_empty() {
                 true => Err(DecodeError::Missing("the hold")),
-                false => Ok(Command::KeepAlive { holds, ttl_ms }),
+                false => Ok(Command::KeepAlive { holds, ttl_ms, by }),
             };
         }
         let resource = Resource::new(self.resource)?;
@@ -248,9 +259,10 @@ impl<'a> Parts<'a> {
                 resource,
                 fencing_token,
                 skips_delay: self.skips_delay,
+                by,
             });
         }
-        let owner = Owner::new(self.owner)?;
+        let owner = Owner::of(&by, self.owner)?;
         let hold = hold_from_parts(self.fencing_token, self.acquisition);
         Ok(match self.kind {
             TRY_LOCK | LOCK => Command::Lock(Acquire {

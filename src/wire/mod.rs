@@ -11,6 +11,8 @@ pub mod admin;
 pub mod batch;
 mod failure;
 pub mod frame;
+#[cfg(feature = "node")]
+pub mod json;
 pub mod lock;
 pub mod map;
 mod message;

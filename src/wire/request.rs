@@ -11,8 +11,8 @@ use crate::clock::millis;
 use crate::limits;
 use crate::lock::{Acquire, Command, Query, Request, WatchRequest};
 use crate::types::{
-    AcquisitionId, FencingToken, Info, InvalidInput, Owner, PartitionId, Resource, check_lock_delay, check_permits,
-    check_prefix, check_ttl,
+    AcquisitionId, FencingToken, Identity, Info, InvalidInput, Owner, PartitionId, Resource, check_lock_delay,
+    check_permits, check_prefix, check_ttl,
 };
 use pb::pipeline_request::Operation;
 
@@ -105,7 +105,11 @@ impl TryFrom<pb::KeepAliveRequest> for Request {
             0 => Err(InvalidInput::EmptyResource),
             // The reply could be too large.
             bytes if bytes > limits::KEPT_ALIVE_BYTES_MAX => Err(InvalidInput::ManyHolds(bytes)),
-            _ => Ok(Self::Command(Command::KeepAlive { holds, ttl_ms })),
+            _ => Ok(Self::Command(Command::KeepAlive {
+                holds,
+                ttl_ms,
+                by: Identity::default(),
+            })),
         }
     }
 }
@@ -118,6 +122,7 @@ impl TryFrom<pb::ForceReleaseRequest> for Request {
             resource: Resource::new(&request.resource)?,
             fencing_token: FencingToken(request.fencing_token),
             skips_delay: request.skips_delay,
+            by: Identity::default(),
         }))
     }
 }
@@ -158,7 +163,8 @@ pub const fn timeout_of(request: &pb::PipelineRequest) -> Duration {
 /// continues.
 pub fn decode_request(request: pb::PipelineRequest) -> (u64, Result<Request, InvalidInput>) {
     let operation = request.operation.ok_or(InvalidInput::NoOperation);
-    (request.id, operation.and_then(decode_operation))
+    let decode = |operation| Ok(decode_operation(operation)?.sent_by(&Identity::new(&request.identity)?));
+    (request.id, operation.and_then(decode))
 }
 
 /// Validates an operation.
@@ -207,6 +213,10 @@ pub fn encode_request(id: u64, request: &Request, timeout: Duration) -> pb::Pipe
         operation: Some(encode_operation(request)),
         cluster_id: 0,
         forward: false,
+        identity: match request {
+            Request::Command(command) => command.sender().to_owned(),
+            Request::Query(_) | Request::Watch(_) => String::new(),
+        },
         timeout_ms: match timeout {
             Duration::MAX => 0,
             // Zero would mean no timeout.
@@ -278,7 +288,7 @@ fn encode_command(command: &Command) -> Operation {
             fencing_token: fencing_token.0,
             info: info.as_str().to_owned(),
         }),
-        Command::KeepAlive { holds, ttl_ms } => Operation::KeepAlive(pb::KeepAliveRequest {
+        Command::KeepAlive { holds, ttl_ms, .. } => Operation::KeepAlive(pb::KeepAliveRequest {
             ttl_ms: *ttl_ms,
             holds: holds.iter().map(hold_reference).collect(),
         }),

@@ -15,7 +15,7 @@ use kapu::error::{CallError, LeaderHint, NotLeader, RequestError};
 use kapu::lock::{Command, HoldId, Outcome, Query, Request, Table};
 use kapu::machine::Ticket;
 use kapu::status::{NodeInfo, NodeStatus, PartitionStatus};
-use kapu::types::{ClusterId, FencingToken, Index, LogTime, NodeId, Owner, PartitionId, Resource};
+use kapu::types::{ClusterId, FencingToken, Identity, Index, LogTime, NodeId, Owner, PartitionId, Resource};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::oneshot;
@@ -210,7 +210,7 @@ impl Cluster {
         if state.foreign_node == Some(node) {
             return Err(RequestError::OtherCluster(other));
         }
-        if let Request::Command(Command::KeepAlive { holds, ttl_ms }) = request {
+        if let Request::Command(Command::KeepAlive { holds, ttl_ms, .. }) = request {
             let now = self.time(&state);
             return state.keep_alive(node, holds, *ttl_ms, now);
         }
@@ -258,7 +258,11 @@ impl State {
         let mut first_error = None;
         for (place, hold) in holds.iter().enumerate() {
             let holds = vec![hold.clone()];
-            let request = Request::Command(Command::KeepAlive { holds, ttl_ms });
+            let request = Request::Command(Command::KeepAlive {
+                holds,
+                ttl_ms,
+                by: Identity::default(),
+            });
             match self.refuse(node, &request) {
                 Err(error) => {
                     failed.push(place);

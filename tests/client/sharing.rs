@@ -406,6 +406,7 @@ fn a_lock_that_was_freed_by_force_opens_when_the_work_has_stopped() {
             resource: Resource::new("nightly").unwrap(),
             fencing_token,
             skips_delay: false,
+            by: Default::default(),
         };
         assert_eq!(cluster.apply(&Request::Command(force)), Outcome::Unlocked);
         executor.run_for(ms(5000));

@@ -115,7 +115,7 @@ pub struct Direct {
 
 impl Direct {
     pub fn new(endpoint: &str) -> Self {
-        let caller = GrpcCaller::new(Arc::new(SystemClock), Arc::new(TokioSpawn));
+        let caller = GrpcCaller::new(Arc::new(SystemClock), Arc::new(TokioSpawn), Default::default());
         Self {
             caller: Arc::new(caller),
             endpoint: endpoint.to_owned(),

@@ -10,6 +10,7 @@ import pytest
 from grpc_tools import protoc
 
 from nodes import PARTITIONS, ROOT, Cluster
+from secure import SecureCluster
 
 
 def pytest_configure(config):
@@ -20,6 +21,7 @@ def pytest_configure(config):
     config.add_cleanup(generated.cleanup)
     inputs = [f"-I{ROOT}/proto", f"-I{ROOT}/tests/python", "kahuna.proto"]
     inputs += [f"kapu/v1/{name}.proto" for name in ("lock", "cluster", "map")]
+    inputs += ["etcd/lease.proto", "etcd/lock.proto"]
     outputs = [f"--python_out={generated.name}", f"--grpc_python_out={generated.name}"]
     assert protoc.main(["protoc", *inputs, *outputs]) == 0
     sys.path.insert(0, generated.name)
@@ -36,6 +38,14 @@ def cluster(shared_cluster):
     """Three ready nodes. A test may leave them killed or hung."""
     shared_cluster.heal()
     return shared_cluster
+
+
+@pytest.fixture(scope="module")
+def secure(tmp_path_factory):
+    """Three nodes with TLS, which use both protocols between them."""
+    flags = [["--priority", 0], ["--peer-protocol", "rest"], []]
+    with SecureCluster(tmp_path_factory.mktemp("secure"), *flags) as cluster:
+        yield cluster
 
 
 @pytest.fixture

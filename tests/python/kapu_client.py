@@ -50,7 +50,8 @@ def certain_until(sent, reply):
 class Client:
     """The connections to the cluster that more than half of `addresses` belong to."""
 
-    def __init__(self, addresses, timeout=10, status_interval=10):
+    def __init__(self, addresses, timeout=10, status_interval=10, credentials=None):
+        self._credentials = credentials
         self.owner = secrets.token_hex(16).encode()
         self.leaders = {}
         self._configured = list(dict.fromkeys(addresses))
@@ -143,7 +144,9 @@ class Client:
         return min(filter(None, members + self._configured), key=self._ignored_until.get)
 
     def _channel(self, address):
-        if address not in self._channels:
+        if address not in self._channels and self._credentials:
+            self._channels[address] = grpc.secure_channel(address, self._credentials, CHANNEL_OPTIONS)
+        elif address not in self._channels:
             self._channels[address] = grpc.insecure_channel(address, CHANNEL_OPTIONS)
         return self._channels[address]
 

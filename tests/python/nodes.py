@@ -41,6 +41,24 @@ def free_address():
         return f"127.0.0.1:{port}"
 
 
+def environment(**variables):
+    return {key: value for key, value in os.environ.items() if not key.startswith("KAPU_")} | variables
+
+
+def kapu(*arguments, code=0, **variables):
+    """Runs a command, checks its exit code, and returns all its output."""
+    command = [os.environ["KAPU_BINARY"], *map(str, arguments)]
+    ended = subprocess.run(command, env=environment(**variables), capture_output=True, text=True, timeout=TIMEOUT)
+    assert ended.returncode == code, ended
+    return ended.stdout + ended.stderr
+
+
+def tls_options(folder):
+    """The options of `requests` for the files in a folder."""
+    has_pair = (folder / "tls.crt").exists()
+    return {"verify": f"{folder}/ca.crt", "cert": (f"{folder}/tls.crt", f"{folder}/tls.key") if has_pair else None}
+
+
 class Node:
     def __init__(self, folder, number, flags):
         self.number = number
@@ -49,23 +67,29 @@ class Node:
         self.log = folder / f"{number}.log"
         self.flags = ["--node-id", number, "--listen", self.address]
         self.flags += ["--data-dir", folder / str(number), "--exit-with-parent", *flags]
-        self.process = None
+        self.process, self.options, self.variables = None, {}, {}
+        if "--tls-dir" in flags:
+            self.tls_dir = flags[flags.index("--tls-dir") + 1]
+            self.url, self.options = f"https://{self.address}", tls_options(self.tls_dir.parent / "admin")
 
-    def start(self):
+    def start(self, *wrapper):
         """Starts the node, or lets it continue if it hangs."""
         if self.process:
             self.process.send_signal(signal.SIGCONT)
             return
-        command = [os.environ["KAPU_BINARY"], "serve", *map(str, self.flags)]
-        environment = {key: value for key, value in os.environ.items() if not key.startswith("KAPU_")}
+        command = [*wrapper, os.environ["KAPU_BINARY"], "serve", *map(str, self.flags)]
+        variables = environment(**self.variables)
         with self.log.open("a") as log:
-            self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log, env=environment)
+            self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log, env=variables)
 
     def kill(self):
         if self.process:
             self.process.kill()
             self.process.communicate()
             self.process = None
+
+    def reload(self):
+        self.process.send_signal(signal.SIGHUP)
 
     def hang(self):
         self.process.send_signal(signal.SIGSTOP)
@@ -77,11 +101,15 @@ class Node:
         except requests.ConnectionError:
             return False
 
+    def logs(self, text):
+        """Waits for a text in the log."""
+        poll(self.log.read_text, lambda log: text in log)
+
     def channel(self):
         return grpc.insecure_channel(self.address, [("grpc.use_local_subchannel_pool", 1)])
 
     def send_once(self, method, path, **options):
-        return requests.request(method, self.url + path, timeout=TIMEOUT, **options)
+        return requests.request(method, self.url + path, timeout=TIMEOUT, **self.options | options)
 
     def send(self, method, path, **options):
         """Repeats the call after 503 and 504, because leaders may change at any time on a busy machine."""
@@ -138,10 +166,15 @@ class Cluster:
         for node in self.nodes:
             node.kill()
 
-    def add_node(self):
-        flags = ["--join", ",".join(self.addresses), "--peer-listen", free_address()]
-        self.nodes.append(Node(self.folder, len(self.nodes) + 1, flags))
+    def add_node(self, *flags, join=None):
+        node = self.start_newcomer(*flags, join=join or ",".join(self.addresses))
         self.heal()
+        return node
+
+    def start_newcomer(self, *flags, join):
+        flags = ["--join", join, "--peer-listen", free_address(), *flags]
+        self.nodes.append(Node(self.folder, len(self.nodes) + 1, flags))
+        self.nodes[-1].start()
         return self.nodes[-1]
 
     def follower(self):

@@ -9,8 +9,8 @@ use super::source::{Source, lines_with, names_below};
 const LAYERS: [&[&str]; 10] = [
     &["types", "env", "clock"],
     &["limits", "error", "config", "machine", "hlc"],
-    &["raft", "lock", "map"],
-    &["wire", "storage", "status", "admin", "events", "server"],
+    &["raft", "lock", "map", "audit", "security"],
+    &["wire", "storage", "status", "admin", "events", "server", "discovery"],
     &["network", "client"],
     &["partition"],
     &["node"],
@@ -51,7 +51,13 @@ const CRATE_USERS: [(&str, &[&str], &str); 5] = [
     ("tonic_prost", &["src/wire", "src/api", "src/client/grpc"], PROTOBUF),
     (
         "tonic",
-        &["src/api", "src/server", "src/network/grpc", "src/client/grpc"],
+        &[
+            "src/api",
+            "src/server",
+            "src/security/channel",
+            "src/network/grpc",
+            "src/client/grpc",
+        ],
         "use the traits Network and Caller instead of gRPC",
     ),
     (

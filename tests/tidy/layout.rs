@@ -3,7 +3,7 @@
 use super::Objections;
 use super::source::root;
 
-const FOLDERS_AND_FILES: [&str; 18] = [
+const FOLDERS_AND_FILES: [&str; 19] = [
     "Cargo.toml",
     "Cargo.lock",
     "src",
@@ -14,6 +14,7 @@ const FOLDERS_AND_FILES: [&str; 18] = [
     "README.md",
     "ARCHITECTURE.md",
     "OPERATIONS.md",
+    "SECURITY.md",
     "CLIENTS.md",
     "PROTOCOL.md",
     "REST.md",

@@ -1,9 +1,11 @@
 //! Feeds invalid data to all decoders: none may panic, or use much more memory than the size of its input.
 //!
-//! `KAPU_FUZZ_CASES` sets the number of inputs for each decoder, and `KAPU_FUZZ_SEED` selects them. The results for
+//! `KAPU_FUZZ_CASES` sets the number of inputs for each decoder, and `KAPU_FUZZ_SEED` selects them.
+//! `KAPU_FUZZ_ONLY` selects the decoders whose names contain its text. The results for
 //! valid data are tested in the modules of the decoders.
 
 mod decoders;
+mod security;
 
 use std::sync::Mutex;
 
@@ -93,7 +95,8 @@ fn hostile_bytes_neither_panic_nor_take_unbounded_memory() {
     let _alone = ONE_AT_A_TIME.lock().unwrap();
     let cases = number_from_environment("KAPU_FUZZ_CASES", 20_000);
     let seed = number_from_environment("KAPU_FUZZ_SEED", 1);
-    for decoder in decoders() {
+    let only = std::env::var("KAPU_FUZZ_ONLY").unwrap_or_default();
+    for decoder in decoders().into_iter().filter(|decoder| decoder.name.contains(&only)) {
         assert!(decoder.good.iter().all(|good| decode_within_bounds(&decoder, good)));
         let mut rng = StdRng::seed_from_u64(seed);
         let count_good = |_: &u64| decode_within_bounds(&decoder, &hostile(&mut rng, &decoder.good));

@@ -360,6 +360,9 @@ pub struct PipelineRequest {
     /// this if you cannot connect to the leader.
     #[prost(bool, tag = "13")]
     pub forward: bool,
+    /// Only between nodes: the identity of the client whose command is forwarded. The port for clients replaces it.
+    #[prost(string, tag = "16")]
+    pub identity: ::prost::alloc::string::String,
     #[prost(
         oneof = "pipeline_request::Operation",
         tags = "2, 3, 4, 5, 8, 9, 10, 11, 12, 14, 15"
@@ -490,6 +493,10 @@ pub mod failure {
         WatchersFull = 11,
         /// Definite: the session has as many holds and waiters as one session may have.
         SessionFull = 12,
+        /// Definite: the token or the certificate of the stream is not accepted any more. Open a new stream with new ones.
+        Unauthenticated = 13,
+        /// Definite: the identity of the client lacks the permission.
+        Forbidden = 14,
     }
     impl Code {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -511,6 +518,8 @@ pub mod failure {
                 Self::LineFull => "CODE_LINE_FULL",
                 Self::WatchersFull => "CODE_WATCHERS_FULL",
                 Self::SessionFull => "CODE_SESSION_FULL",
+                Self::Unauthenticated => "CODE_UNAUTHENTICATED",
+                Self::Forbidden => "CODE_FORBIDDEN",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -529,6 +538,8 @@ pub mod failure {
                 "CODE_LINE_FULL" => Some(Self::LineFull),
                 "CODE_WATCHERS_FULL" => Some(Self::WatchersFull),
                 "CODE_SESSION_FULL" => Some(Self::SessionFull),
+                "CODE_UNAUTHENTICATED" => Some(Self::Unauthenticated),
+                "CODE_FORBIDDEN" => Some(Self::Forbidden),
                 _ => None,
             }
         }
@@ -569,6 +580,7 @@ pub mod invalid_input {
         ManyPermits = 8,
         LongDelay = 9,
         ManyHolds = 10,
+        BadIdentity = 11,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -588,6 +600,7 @@ pub mod invalid_input {
                 Self::ManyPermits => "KIND_MANY_PERMITS",
                 Self::LongDelay => "KIND_LONG_DELAY",
                 Self::ManyHolds => "KIND_MANY_HOLDS",
+                Self::BadIdentity => "KIND_BAD_IDENTITY",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -604,6 +617,7 @@ pub mod invalid_input {
                 "KIND_MANY_PERMITS" => Some(Self::ManyPermits),
                 "KIND_LONG_DELAY" => Some(Self::LongDelay),
                 "KIND_MANY_HOLDS" => Some(Self::ManyHolds),
+                "KIND_BAD_IDENTITY" => Some(Self::BadIdentity),
                 _ => None,
             }
         }
@@ -2734,6 +2748,11 @@ pub mod cluster_service_server {
     }
 }
 /// Messages of several partitions that are sent together. They may be lost, duplicated and reordered.
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Frame {
     /// A hash of the cluster's name: nodes of different clusters refuse each other.
@@ -2798,6 +2817,11 @@ pub struct Frame {
     pub accepted_sequence: u64,
 }
 /// The message of a node with a new disk to the nodes with which it founds a cluster.
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Greeting {
     /// All founders in the settings of the sender, including itself. Empty if the node is to be added to a running
@@ -2813,6 +2837,11 @@ pub struct Greeting {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FramesReply {}
 /// The reply to a sender whose frames are refused, in the details of the status that ends the stream.
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Refusal {
     /// The receiver, which sends the refusal.
@@ -2837,6 +2866,11 @@ pub struct Refusal {
 }
 /// Nested message and enum types in `Refusal`.
 pub mod refusal {
+    #[cfg_attr(
+        feature = "node",
+        derive(serde::Serialize, serde::Deserialize),
+        serde(rename_all = "snake_case")
+    )]
     #[derive(
         Clone,
         Copy,
@@ -2926,6 +2960,11 @@ pub mod refusal {
     }
 }
 /// A message of one partition. The sender and the receiver are those of the frame.
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartitionMessage {
     #[prost(uint32, tag = "1")]
@@ -2940,6 +2979,11 @@ pub struct PartitionMessage {
 }
 /// Nested message and enum types in `PartitionMessage`.
 pub mod partition_message {
+    #[cfg_attr(
+        feature = "node",
+        derive(serde::Serialize, serde::Deserialize),
+        serde(rename_all = "snake_case")
+    )]
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Body {
         #[prost(message, tag = "3")]
@@ -2970,6 +3014,11 @@ pub mod partition_message {
         SnapshotRows(super::SnapshotRows),
     }
 }
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Position {
     #[prost(uint64, tag = "1")]
@@ -2977,16 +3026,31 @@ pub struct Position {
     #[prost(uint64, tag = "2")]
     pub index: u64,
 }
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PreVote {
     #[prost(message, optional, tag = "1")]
     pub last: ::core::option::Option<Position>,
 }
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PreVoteResponse {
     #[prost(bool, tag = "1")]
     pub granted: bool,
 }
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Vote {
     #[prost(message, optional, tag = "1")]
@@ -2994,11 +3058,21 @@ pub struct Vote {
     #[prost(bool, tag = "2")]
     pub transfer: bool,
 }
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VoteResponse {
     #[prost(bool, tag = "1")]
     pub granted: bool,
 }
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Append {
     #[prost(message, optional, tag = "1")]
@@ -3011,13 +3085,24 @@ pub struct Append {
     #[prost(message, repeated, tag = "4")]
     pub entries: ::prost::alloc::vec::Vec<Entry>,
 }
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Entry {
     #[prost(uint64, tag = "1")]
     pub term: u64,
     #[prost(bytes = "bytes", tag = "2")]
+    #[cfg_attr(feature = "node", serde(with = "super::json::text"))]
     pub payload: ::prost::bytes::Bytes,
 }
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendResponse {
     #[prost(uint64, tag = "1")]
@@ -3025,6 +3110,11 @@ pub struct AppendResponse {
     #[prost(uint64, tag = "2")]
     pub round: u64,
 }
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendRejected {
     #[prost(uint64, tag = "1")]
@@ -3034,6 +3124,11 @@ pub struct AppendRejected {
     #[prost(message, optional, tag = "3")]
     pub hint: ::core::option::Option<Position>,
 }
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Heartbeat {
     #[prost(uint64, tag = "1")]
@@ -3043,35 +3138,62 @@ pub struct Heartbeat {
     #[prost(uint64, tag = "3")]
     pub compact: u64,
 }
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeartbeatResponse {
     #[prost(uint64, tag = "1")]
     pub round: u64,
 }
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TimeoutNow {
     /// Whether an operator has requested the transfer. The new leader then does not transfer the leadership automatically.
     #[prost(bool, tag = "1")]
     pub stays: bool,
 }
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Snapshot {
     #[prost(message, optional, tag = "1")]
     pub at: ::core::option::Option<Position>,
 }
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotRequest {
     #[prost(message, optional, tag = "1")]
     pub at: ::core::option::Option<Position>,
     /// Empty for the first rows.
     #[prost(bytes = "bytes", tag = "2")]
+    #[cfg_attr(feature = "node", serde(with = "super::json::text"))]
     pub after: ::prost::bytes::Bytes,
 }
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotRows {
     #[prost(message, optional, tag = "1")]
     pub at: ::core::option::Option<Position>,
     #[prost(bytes = "bytes", tag = "2")]
+    #[cfg_attr(feature = "node", serde(with = "super::json::text"))]
     pub after: ::prost::bytes::Bytes,
     #[prost(fixed64, tag = "3")]
     pub checksum: u64,
@@ -3082,19 +3204,32 @@ pub struct SnapshotRows {
     #[prost(message, repeated, tag = "5")]
     pub rows: ::prost::alloc::vec::Vec<SnapshotRow>,
 }
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotRow {
     #[prost(bytes = "bytes", tag = "1")]
+    #[cfg_attr(feature = "node", serde(with = "super::json::text"))]
     pub key: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "2")]
+    #[cfg_attr(feature = "node", serde(with = "super::json::text"))]
     pub value: ::prost::bytes::Bytes,
 }
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotEnd {
     #[prost(uint64, tag = "1")]
     pub log_time: u64,
     /// In the format of the log.
     #[prost(bytes = "bytes", tag = "2")]
+    #[cfg_attr(feature = "node", serde(with = "super::json::text"))]
     pub membership: ::prost::bytes::Bytes,
     /// The hybrid time of the last entry that has one, as in Batch; zero if there is none.
     #[prost(fixed64, tag = "3")]
@@ -3454,6 +3589,9 @@ pub struct Command {
     /// without its delay.
     #[prost(bool, tag = "13")]
     pub skips_delay: bool,
+    /// The identity that has sent the command; empty without authentication.
+    #[prost(string, tag = "14")]
+    pub identity: ::prost::alloc::string::String,
 }
 /// A query of the lock table. Never in the log.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use kapu::client::proxy::{LeaseId, Proxy};
 use kapu::clock::millis;
-use kapu::types::{FencingToken, Info, Resource};
+use kapu::types::{FencingToken, Identity, Info, Resource};
 use rand::RngExt;
+use tokio::sync::Semaphore;
 use tokio::sync::watch;
 
 use super::Common;
@@ -36,7 +37,13 @@ struct Lease<'a> {
 /// Uses one lease after the other, until the workload stops.
 pub async fn run(common: Arc<Common>, number: u64, mut stopped: watch::Receiver<bool>) {
     let mut actor = Actor::numbered(common, FIRST + number, stopped.clone());
-    let proxy = Proxy::new(actor.client.clone(), actor.common.setting.partitions);
+    let places = Semaphore::new(kapu::limits::PLACES_KEPT_MAX).into();
+    let proxy = Proxy::new(
+        actor.client.clone(),
+        actor.common.setting.partitions,
+        Identity::default(),
+        places,
+    );
     loop {
         tokio::select! {
             biased;

@@ -112,7 +112,7 @@ impl HistoryRecorder {
         let first = state.operations.len();
         match request {
             // A renewal of several locks is recorded as one of each.
-            Request::Command(Command::KeepAlive { holds, ttl_ms }) => {
+            Request::Command(Command::KeepAlive { holds, ttl_ms, .. }) => {
                 for (resource, token) in holds {
                     let owner = state.owners.get(&(resource.to_string(), token.0)).cloned();
                     state.operations.push(Operation {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use kapu::ClientError;
 use kapu::client::{LockBuilder, LockGuard};
 use kapu::lock::{Command, HoldId, ListRange, Outcome, Request};
-use kapu::types::{FencingToken, Permits, Resource};
+use kapu::types::{FencingToken, Identity, Permits, Resource};
 use rand::RngExt;
 use tokio::sync::watch;
 
@@ -119,6 +119,7 @@ async fn force(actor: &mut Actor, name: &str) {
         resource: resource(name),
         fencing_token: holder,
         skips_delay,
+        by: Identity::default(),
     });
     if !matches!(actor.client.request(force.clone()).await, Ok(Outcome::Unlocked)) {
         return;

@@ -6,7 +6,7 @@ use tonic::{Request, Response, Status, async_trait};
 use super::key::{Key, decode_name, info_of, value_of};
 use super::pb::mvccpb::KeyValue;
 use super::pb::v3electionpb as pb;
-use super::{Etcd, Reply, count_waiter, status_of};
+use super::{Etcd, EtcdApi, Reply, count_waiter, status_of};
 use crate::api::entrance::Replies;
 use crate::client::proxy::{LeaseId, Observed};
 use crate::types::Resource;
@@ -31,11 +31,12 @@ impl Etcd {
 }
 
 #[async_trait]
-impl pb::election_server::Election for Etcd {
+impl pb::election_server::Election for EtcdApi {
     async fn campaign(&self, request: Request<pb::CampaignRequest>) -> Reply<pb::CampaignResponse> {
+        let etcd = Etcd::of(&request);
         let _waiter = count_waiter(&request)?;
         let pb::CampaignRequest { name, lease, value } = request.into_inner();
-        let key = self.take(&name, lease, info_of(&value)?).await?;
+        let key = etcd.take(&name, lease, info_of(&value)?).await?;
         let leader = pb::LeaderKey {
             name,
             key: key.encode(),
@@ -43,38 +44,41 @@ impl pb::election_server::Election for Etcd {
             lease: key.lease.0.cast_signed(),
         };
         Ok(Response::new(pb::CampaignResponse {
-            header: self.header(Some(key.token)),
+            header: etcd.header(Some(key.token)),
             leader: Some(leader),
         }))
     }
 
     async fn proclaim(&self, request: Request<pb::ProclaimRequest>) -> Reply<pb::ProclaimResponse> {
+        let etcd = Etcd::of(&request);
         let pb::ProclaimRequest { leader, value } = request.into_inner();
         let key = Key::decode(&leader.unwrap_or_default().key)?;
-        let is_set = self
+        let is_set = etcd
             .proxy
             .set_info(key.lease, key.resource, key.token, info_of(&value)?);
         if !is_set.await.map_err(status_of)? {
             return Err(Status::unknown("election: not leader"));
         }
         Ok(Response::new(pb::ProclaimResponse {
-            header: self.header(Some(key.token)),
+            header: etcd.header(Some(key.token)),
         }))
     }
 
     async fn leader(&self, request: Request<pb::LeaderRequest>) -> Reply<pb::LeaderResponse> {
+        let etcd = Etcd::of(&request);
         let resource = decode_name(&request.get_ref().name)?;
-        let holder = self.proxy.client().holder(resource.as_str()).await;
+        let holder = etcd.proxy.client().holder(resource.as_str()).await;
         let holder = holder.map_err(status_of)?.filter(|holder| !holder.is_lost);
         let holder = holder.ok_or_else(|| Status::unknown("election: no leader"))?;
-        Ok(Response::new(self.leader_response(resource, holder.into())))
+        Ok(Response::new(etcd.leader_response(resource, holder.into())))
     }
 
     type ObserveStream = Replies<pb::LeaderResponse>;
 
     async fn observe(&self, request: Request<pb::LeaderRequest>) -> Reply<Self::ObserveStream> {
-        let (etcd, resource) = (self.clone(), decode_name(&request.get_ref().name)?);
-        let first = (self.proxy.holders(resource.clone()), count_waiter(&request)?);
+        let etcd = Etcd::of(&request);
+        let (entrance, resource) = (etcd.entrance.clone(), decode_name(&request.get_ref().name)?);
+        let first = (etcd.proxy.holders(resource.clone()), count_waiter(&request)?);
         let leaders = stream::try_unfold(first, move |(mut holders, waiter)| {
             let (etcd, resource) = (etcd.clone(), resource.clone());
             async move {
@@ -82,14 +86,15 @@ impl pb::election_server::Election for Etcd {
                 Ok(Some((etcd.leader_response(resource, holder), (holders, waiter))))
             }
         });
-        Ok(Response::new(self.entrance.replies(leaders)))
+        Ok(Response::new(entrance.replies(leaders)))
     }
 
     async fn resign(&self, request: Request<pb::ResignRequest>) -> Reply<pb::ResignResponse> {
-        self.release(&request.into_inner().leader.unwrap_or_default().key)
+        let etcd = Etcd::of(&request);
+        etcd.release(&request.into_inner().leader.unwrap_or_default().key)
             .await?;
         Ok(Response::new(pb::ResignResponse {
-            header: self.header(None),
+            header: etcd.header(None),
         }))
     }
 }

@@ -5,7 +5,7 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use super::key::Key;
 use super::pb::etcdserverpb as pb;
-use super::{Etcd, Reply, lease_not_found, status_of};
+use super::{Etcd, EtcdApi, Reply, lease_not_found, status_of};
 use crate::api::entrance::Replies;
 use crate::client::proxy::LeaseId;
 use crate::limits::{self, ETCD_LIST_ITEMS_MAX};
@@ -36,15 +36,16 @@ impl Etcd {
 }
 
 #[async_trait]
-impl pb::lease_server::Lease for Etcd {
+impl pb::lease_server::Lease for EtcdApi {
     async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Reply<pb::LeaseGrantResponse> {
+        let etcd = Etcd::of(&request);
         let (ttl, ttl_max) = (request.get_ref().ttl.max(TTL_SECONDS_MIN), seconds(limits::TTL_MS_MAX));
         if ttl > ttl_max {
             return Err(Status::out_of_range(format!(
                 "the TTL is {ttl} s; kapu allows at most {ttl_max} s"
             )));
         }
-        let (proxy, ttl_ms) = (&self.proxy, ttl.cast_unsigned() * 1000);
+        let (proxy, ttl_ms) = (&etcd.proxy, ttl.cast_unsigned() * 1000);
         let id = match request.get_ref().id {
             0 => proxy.grant(ttl_ms).await.map_err(status_of)?.0.cast_signed(),
             id => {
@@ -55,13 +56,14 @@ impl pb::lease_server::Lease for Etcd {
                 id
             }
         };
-        let header = self.header(None);
+        let header = etcd.header(None);
         Ok(Response::new(pb::LeaseGrantResponse { header, id, ttl }))
     }
 
     async fn lease_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Reply<pb::LeaseRevokeResponse> {
-        let (id, header) = (LeaseId(request.get_ref().id.cast_unsigned()), self.header(None));
-        match self.proxy.revoke(id).await.map_err(status_of)? {
+        let etcd = Etcd::of(&request);
+        let (id, header) = (LeaseId(request.get_ref().id.cast_unsigned()), etcd.header(None));
+        match etcd.proxy.revoke(id).await.map_err(status_of)? {
             true => Ok(Response::new(pb::LeaseRevokeResponse { header })),
             false => Err(lease_not_found()),
         }
@@ -73,13 +75,13 @@ impl pb::lease_server::Lease for Etcd {
         &self,
         requests: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Reply<Self::LeaseKeepAliveStream> {
-        let etcd = self.clone();
+        let etcd = Etcd::of(&requests);
+        let entrance = etcd.entrance.clone();
         let renewals = requests
             .into_inner()
             .map_ok(move |request| etcd.clone().renew(request.id));
         Ok(Response::new(
-            self.entrance
-                .replies(renewals.try_buffered(limits::STREAM_REQUESTS_MAX)),
+            entrance.replies(renewals.try_buffered(limits::STREAM_REQUESTS_MAX)),
         ))
     }
 
@@ -87,8 +89,9 @@ impl pb::lease_server::Lease for Etcd {
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Reply<pb::LeaseTimeToLiveResponse> {
+        let etcd = Etcd::of(&request);
         let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
-        let (proxy, lease) = (&self.proxy, LeaseId(id.cast_unsigned()));
+        let (proxy, lease) = (&etcd.proxy, LeaseId(id.cast_unsigned()));
         let found = proxy.time_to_live(lease).await.map_err(status_of)?;
         let holds = match found.filter(|_| keys) {
             Some(found) => proxy
@@ -99,7 +102,7 @@ impl pb::lease_server::Lease for Etcd {
         };
         let key = |(resource, token)| Key { resource, lease, token }.encode();
         Ok(Response::new(pb::LeaseTimeToLiveResponse {
-            header: self.header(None),
+            header: etcd.header(None),
             id,
             ttl: found.map_or(-1, |found| seconds(found.expires_in_ms)),
             granted_ttl: found.map_or(0, |found| seconds(found.ttl_ms)),
@@ -107,11 +110,12 @@ impl pb::lease_server::Lease for Etcd {
         }))
     }
 
-    async fn lease_leases(&self, _: Request<pb::LeaseLeasesRequest>) -> Reply<pb::LeaseLeasesResponse> {
-        let leases = self.proxy.leases(ETCD_LIST_ITEMS_MAX).await.map_err(status_of)?;
+    async fn lease_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> Reply<pb::LeaseLeasesResponse> {
+        let etcd = Etcd::of(&request);
+        let leases = etcd.proxy.leases(ETCD_LIST_ITEMS_MAX).await.map_err(status_of)?;
         let status = |LeaseId(id)| pb::LeaseStatus { id: id.cast_signed() };
         Ok(Response::new(pb::LeaseLeasesResponse {
-            header: self.header(None),
+            header: etcd.header(None),
             leases: check_count(leases)?.into_iter().map(status).collect(),
         }))
     }

@@ -5,7 +5,7 @@ use tonic::{Request, Response, Status, async_trait};
 use super::key::{Key, decode_name};
 use super::pb::v3lockpb::lock_server::Lock;
 use super::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
-use super::{Etcd, Reply, count_waiter, lease_not_found, status_of};
+use super::{Etcd, EtcdApi, Reply, count_waiter, lease_not_found, status_of};
 use crate::client::proxy::LeaseId;
 use crate::types::Info;
 
@@ -36,21 +36,23 @@ impl Etcd {
 }
 
 #[async_trait]
-impl Lock for Etcd {
+impl Lock for EtcdApi {
     async fn lock(&self, request: Request<LockRequest>) -> Reply<LockResponse> {
+        let etcd = Etcd::of(&request);
         let _waiter = count_waiter(&request)?;
         let LockRequest { name, lease } = request.into_inner();
-        let key = self.take(&name, lease, Info::default()).await?;
+        let key = etcd.take(&name, lease, Info::default()).await?;
         Ok(Response::new(LockResponse {
-            header: self.header(Some(key.token)),
+            header: etcd.header(Some(key.token)),
             key: key.encode(),
         }))
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> Reply<UnlockResponse> {
-        self.release(&request.get_ref().key).await?;
+        let etcd = Etcd::of(&request);
+        etcd.release(&request.get_ref().key).await?;
         Ok(Response::new(UnlockResponse {
-            header: self.header(None),
+            header: etcd.header(None),
         }))
     }
 }

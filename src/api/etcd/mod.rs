@@ -8,8 +8,6 @@ mod key;
 mod lease;
 mod lock;
 
-use std::sync::Arc;
-
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
@@ -31,19 +29,22 @@ mod pb {
 
 type Reply<T> = Result<Response<T>, Status>;
 
+/// All three services.
+struct EtcdApi;
+
+/// The node for one call.
 #[derive(Clone)]
 struct Etcd {
-    entrance: Arc<Entrance>,
+    entrance: Entrance,
     proxy: Proxy,
 }
 
-pub fn add(routes: Routes, entrance: &Arc<Entrance>, proxy: Proxy) -> Routes {
-    let entrance = Arc::clone(entrance);
-    let (etcd, bytes_max) = (Etcd { entrance, proxy }, limits::REQUEST_BYTES_MAX);
+pub fn add(routes: Routes) -> Routes {
+    let bytes_max = limits::REQUEST_BYTES_MAX;
     routes
-        .add_service(LeaseServer::new(etcd.clone()).max_decoding_message_size(bytes_max))
-        .add_service(LockServer::new(etcd.clone()).max_decoding_message_size(bytes_max))
-        .add_service(ElectionServer::new(etcd).max_decoding_message_size(bytes_max))
+        .add_service(LeaseServer::new(EtcdApi).max_decoding_message_size(bytes_max))
+        .add_service(LockServer::new(EtcdApi).max_decoding_message_size(bytes_max))
+        .add_service(ElectionServer::new(EtcdApi).max_decoding_message_size(bytes_max))
 }
 
 /// The error for a path that belongs to one of the other services of etcd.
@@ -57,11 +58,19 @@ pub fn not_served(path: &str) -> Option<Status> {
 }
 
 impl Etcd {
+    fn of<T>(request: &Request<T>) -> Self {
+        let entrance = Entrance::of(request);
+        Self {
+            proxy: entrance.proxy(),
+            entrance,
+        }
+    }
+
     /// The header of a response. Its revision is zero if the response is not about a hold.
     fn header(&self, hold: Option<FencingToken>) -> Option<ResponseHeader> {
         Some(ResponseHeader {
-            cluster_id: self.entrance.backend.cluster().unwrap_or_default().0,
-            member_id: self.entrance.node.0,
+            cluster_id: self.entrance.cluster().unwrap_or_default().0,
+            member_id: self.entrance.node().0,
             revision: hold.unwrap_or_default().0.cast_signed(),
             raft_term: 0,
         })
@@ -72,6 +81,7 @@ impl Etcd {
 fn status_of(error: ClientError) -> Status {
     match error {
         ClientError::InvalidInput(error) => Status::invalid_argument(error.to_string()),
+        ClientError::Denied(denied) => super::grpc::status_of_denied(&denied),
         ClientError::Full(full) => Status::resource_exhausted(full.to_string()),
         error => Status::unavailable(error.to_string()),
     }
@@ -79,8 +89,7 @@ fn status_of(error: ClientError) -> Status {
 
 /// Counts a call that waits towards the limit of its connection, until the result is dropped.
 fn count_waiter<T>(request: &Request<T>) -> Result<OwnedSemaphorePermit, Status> {
-    let connection = request.extensions().get::<ConnectionState>();
-    connection.and_then(ConnectionState::add_waiter).ok_or_else(|| {
+    ConnectionState::of(request.extensions()).add_waiter().ok_or_else(|| {
         let limit = limits::CONNECTION_WAITERS_MAX;
         Status::resource_exhausted(format!("{limit} calls wait on this connection; use more connections"))
     })

@@ -1,30 +1,29 @@
 //! The administration calls: status, members and leaders of the cluster.
 
-use std::sync::Arc;
-
 use tonic::{Request, Response, Status, async_trait};
 
 use super::failure::{admin_status_of, status_of};
 use crate::admin::{AdminReply, AdminRequest};
-use crate::api::Backend;
+use crate::api::Entrance;
 use crate::types::{ClusterId, NodeId, PartitionId};
 use crate::wire::admin::{decode_admit, decode_removal, encode_admission};
 use crate::wire::{DecodeError, encode_status, pb};
 use pb::cluster_service_server::ClusterService;
 
-pub(super) struct ClusterApi(pub Arc<dyn Backend>);
+pub(super) struct ClusterApi;
 
-impl ClusterApi {
-    /// Refuses a request for another cluster before it has any effect.
-    fn check_cluster(&self, cluster_id: u64) -> Result<(), Status> {
-        let taken = self.0.check_cluster(ClusterId(cluster_id));
-        taken.map_err(|error| status_of(&error))
-    }
+/// The entrance of a call. Refuses a call for another cluster before it has any effect.
+fn enter<T>(request: &Request<T>, cluster_id: u64) -> Result<Entrance, Status> {
+    let entrance = Entrance::of(request);
+    entrance
+        .check_cluster(ClusterId(cluster_id))
+        .map_err(|error| status_of(&error))?;
+    Ok(entrance)
+}
 
-    async fn administer(&self, request: AdminRequest) -> Result<AdminReply, Status> {
-        let done = self.0.administer(request).await;
-        done.map_err(|error| admin_status_of(&error))
-    }
+async fn administer(entrance: &Entrance, request: AdminRequest) -> Result<AdminReply, Status> {
+    let done = entrance.administer(request).await;
+    done.map_err(|error| admin_status_of(&error))
 }
 
 fn invalid(error: &DecodeError) -> Status {
@@ -34,22 +33,22 @@ fn invalid(error: &DecodeError) -> Status {
 #[async_trait]
 impl ClusterService for ClusterApi {
     async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {
-        let pb::StatusRequest { node_id, cluster_id } = request.into_inner();
-        self.check_cluster(cluster_id)?;
+        let entrance = enter(&request, request.get_ref().cluster_id)?;
+        let pb::StatusRequest { node_id, .. } = request.into_inner();
         if node_id == 0 {
-            return Ok(Response::new(encode_status(self.0.status())));
+            return Ok(Response::new(encode_status(entrance.status())));
         }
-        match self.administer(AdminRequest::Status(NodeId(node_id))).await? {
+        match administer(&entrance, AdminRequest::Status(NodeId(node_id))).await? {
             AdminReply::Status(status) => Ok(Response::new(encode_status(*status))),
             _ => Err(Status::internal("the node sent a reply of the wrong kind")),
         }
     }
 
     async fn admit_node(&self, request: Request<pb::AdmitNodeRequest>) -> Result<Response<pb::AdmitNodeReply>, Status> {
+        let entrance = enter(&request, request.get_ref().cluster_id)?;
         let request = request.into_inner();
-        self.check_cluster(request.cluster_id)?;
         let request = decode_admit(request).map_err(|error| invalid(&error))?;
-        match self.administer(request).await? {
+        match administer(&entrance, request).await? {
             AdminReply::Admitted(admission) => Ok(Response::new(encode_admission(admission))),
             _ => Err(Status::internal("the node sent a reply of the wrong kind")),
         }
@@ -59,10 +58,10 @@ impl ClusterService for ClusterApi {
         &self,
         request: Request<pb::RemoveNodeRequest>,
     ) -> Result<Response<pb::RemoveNodeReply>, Status> {
+        let entrance = enter(&request, request.get_ref().cluster_id)?;
         let request = request.into_inner();
-        self.check_cluster(request.cluster_id)?;
         let request = decode_removal(request).map_err(|error| invalid(&error))?;
-        let reply = self.administer(request).await?;
+        let reply = administer(&entrance, request).await?;
         let done = reply != AdminReply::Begun;
         let partitions = match reply {
             AdminReply::Removable { of } => of,
@@ -75,15 +74,11 @@ impl ClusterService for ClusterApi {
         &self,
         request: Request<pb::TransferLeaderRequest>,
     ) -> Result<Response<pb::TransferLeaderReply>, Status> {
-        let pb::TransferLeaderRequest {
-            partition,
-            node_id,
-            cluster_id,
-        } = request.into_inner();
-        self.check_cluster(cluster_id)?;
+        let entrance = enter(&request, request.get_ref().cluster_id)?;
+        let pb::TransferLeaderRequest { partition, node_id, .. } = request.into_inner();
         let to = (node_id != 0).then_some(NodeId(node_id));
         let request = AdminRequest::TransferLeader(PartitionId(partition), to);
-        match self.administer(request).await? {
+        match administer(&entrance, request).await? {
             AdminReply::HandingOverTo(NodeId(node_id)) => Ok(Response::new(pb::TransferLeaderReply { node_id })),
             _ => Err(Status::internal("the node sent a reply of the wrong kind")),
         }

@@ -7,13 +7,14 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use crate::api::entrance::LEADER_KEY;
-use crate::error::{AdminError, NotLeader, RequestError};
+use crate::error::{AdminError, Denied, NotLeader, RequestError};
 
 /// The status for `error`, as documented in `lock.proto`.
 pub(super) fn status_of(error: &RequestError) -> Status {
     let (code, kind) = match error {
         RequestError::InvalidInput(_) => (Code::InvalidArgument, "invalid-input"),
         RequestError::NotLeader(error) => return status_of_not_leader(error),
+        RequestError::Denied(denied) => return status_of_denied(denied),
         RequestError::Overloaded(_) => (Code::ResourceExhausted, "overloaded"),
         RequestError::Full(_) => (Code::ResourceExhausted, "full"),
         RequestError::Expired => (Code::Aborted, "expired"),
@@ -29,11 +30,20 @@ pub(super) fn admin_status_of(error: &AdminError) -> Status {
     let (code, kind) = match error {
         AdminError::NotLeader(error) => return status_of_not_leader(error),
         AdminError::NoPartition(..) | AdminError::Refused(_) => (Code::InvalidArgument, "refused"),
+        AdminError::Denied(denied) => return status_of_denied(denied),
         AdminError::NotNow(_) => (Code::Unavailable, "not-now"),
         AdminError::Unreachable(_) => (Code::Aborted, "stopping"),
         AdminError::Unknown(_) => (Code::Unknown, "unknown"),
     };
     status(code, kind, error, MetadataMap::new())
+}
+
+pub fn status_of_denied(denied: &Denied) -> Status {
+    let (code, kind) = match denied {
+        Denied::Unauthenticated(_) => (Code::Unauthenticated, "unauthenticated"),
+        Denied::Forbidden(_) => (Code::PermissionDenied, "forbidden"),
+    };
+    status(code, kind, denied, MetadataMap::new())
 }
 
 /// The metadata contains the address of the leader.

@@ -3,8 +3,6 @@
 //! A unary call returns one outcome. Clients that need more than a few thousand requests a second should use the
 //! pipeline.
 
-use std::sync::Arc;
-
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
@@ -19,14 +17,15 @@ use pb::pipeline_request::Operation;
 
 type UnaryResult = Result<Response<pb::LockReply>, Status>;
 
-pub(super) struct LockApi(pub Arc<Entrance>);
+pub(super) struct LockApi;
 
 impl LockApi {
     async fn answer(&self, request: Request<Operation>) -> UnaryResult {
         let (timeout, cluster) = (timeout_of(request.metadata()), cluster_of(request.metadata())?);
+        let entrance = Entrance::of(&request);
         let answered = async {
-            self.0.require_cluster(cluster)?;
-            self.0.request(decode_operation(request.into_inner())?, timeout).await
+            entrance.require_cluster(cluster)?;
+            entrance.request(decode_operation(request.into_inner())?, timeout).await
         };
         let Answered { outcome, leader } = answered.await.map_err(|error| status_of(&error))?;
         let mut response = Response::new(outcome_to_reply(&outcome));
@@ -97,6 +96,9 @@ impl LockService for LockApi {
     type PipelineStream = Pipeline;
 
     async fn pipeline(&self, requests: Request<Streaming<pb::PipelineRequest>>) -> Result<Response<Pipeline>, Status> {
-        Ok(Response::new(Pipeline::new(Arc::clone(&self.0), requests.into_inner())))
+        Ok(Response::new(Pipeline::new(
+            Entrance::of(&requests),
+            requests.into_inner(),
+        )))
     }
 }

@@ -5,24 +5,31 @@ mod failure;
 mod lock;
 mod pipeline;
 
-use std::sync::Arc;
 use std::time::Duration;
 
+use http::header::{CONTENT_TYPE, HeaderMap};
 use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 
-use super::Entrance;
 use crate::limits;
 use crate::wire::pb::cluster_service_server::ClusterServiceServer;
 use crate::wire::pb::lock_service_server::LockServiceServer;
 use crate::wire::timeout_for_node;
+pub use failure::status_of_denied;
 
-pub fn add(routes: Routes, entrance: &Arc<Entrance>) -> Routes {
-    let lock = LockServiceServer::new(lock::LockApi(Arc::clone(entrance)));
-    let cluster = ClusterServiceServer::new(cluster::ClusterApi(Arc::clone(&entrance.backend)));
+pub fn add(routes: Routes) -> Routes {
+    let lock = LockServiceServer::new(lock::LockApi);
+    let cluster = ClusterServiceServer::new(cluster::ClusterApi);
     routes
         .add_service(lock.max_decoding_message_size(limits::REQUEST_BYTES_MAX))
         .add_service(cluster.max_decoding_message_size(limits::REQUEST_BYTES_MAX))
+}
+
+/// Whether a request with these headers is a gRPC call.
+pub fn is_call(headers: &HeaderMap) -> bool {
+    headers
+        .get(CONTENT_TYPE)
+        .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
 /// The time that the node has for a call, so that the reply arrives before its deadline. The header `grpc-timeout` has

@@ -9,7 +9,6 @@
 //! frees the lock. They have a limit of their own, above which they are refused.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::stream::FuturesUnordered;
@@ -33,7 +32,7 @@ use pb::pipeline_request::Operation;
 /// - The stream ends when the requests have ended and all have a reply. If the node stops or the stream is broken, it
 ///   does not wait for locks.
 pub(super) struct Pipeline {
-    entrance: Arc<Entrance>,
+    entrance: Entrance,
     /// `None` after the last request was read.
     requests: Option<Streaming<pb::PipelineRequest>>,
     stop: BoxFuture<'static, ()>,
@@ -47,8 +46,6 @@ pub(super) struct Pipeline {
     reply_queue: ReplyQueue,
     /// The requests that are being forwarded. Each puts its reply into the queue.
     forwards: FuturesUnordered<BoxFuture<'static, ()>>,
-    /// Its number in [`Entrance::pipelines`].
-    number: u64,
     /// The error that ended the requests; returned after the last reply.
     broken: Option<Status>,
 }
@@ -108,9 +105,9 @@ impl Open {
 }
 
 impl Pipeline {
-    pub fn new(entrance: Arc<Entrance>, requests: Streaming<pb::PipelineRequest>) -> Self {
+    pub fn new(entrance: Entrance, requests: Streaming<pb::PipelineRequest>) -> Self {
         let (reply_queue, ready) = mpsc::unbounded_channel();
-        let (number, notices) = entrance.pipelines.add(entrance.port);
+        let notices = entrance.notices();
         Self {
             requests: Some(requests),
             stop: Box::pin(entrance.stopped()),
@@ -122,7 +119,6 @@ impl Pipeline {
             notices,
             reply_queue,
             forwards: FuturesUnordered::new(),
-            number,
             broken: None,
         }
     }
@@ -161,7 +157,7 @@ impl Pipeline {
         };
         match accepted.and(counted).and_then(|()| Ok(checked?)) {
             Ok(request) if forward => {
-                let entrance = Arc::clone(&self.entrance);
+                let entrance = self.entrance.clone();
                 self.forwards.push(Box::pin(async move {
                     match entrance.request(request, timeout).await {
                         Ok(Answered { outcome, leader }) => answer.send(&Ok(outcome), leader),
@@ -183,8 +179,8 @@ impl Pipeline {
             return Ok(());
         }
         // Read this before the check: a node without a cluster accepts all requests, and may join a cluster in between.
-        let is_final = self.entrance.backend.cluster().is_some();
-        self.entrance.backend.check_cluster(cluster)?;
+        let is_final = self.entrance.cluster().is_some();
+        self.entrance.check_cluster(cluster)?;
         if is_final {
             self.cluster = cluster;
         }
@@ -202,7 +198,7 @@ impl Stream for Pipeline {
             self.open.remove(kind);
             return Poll::Ready(Some(Ok(reply)));
         }
-        if let Poll::Ready(Some(notice)) = self.notices.poll_recv(context) {
+        if let Poll::Ready(Some(notice)) = self.notices.queue.poll_recv(context) {
             return Poll::Ready(Some(Ok(pb::PipelineReply::clone(&notice))));
         }
         // A client whose stream is broken must be told, so that it can release a lock.
@@ -214,12 +210,6 @@ impl Stream for Pipeline {
             return Poll::Ready(self.broken.take().map(Err));
         }
         Poll::Pending
-    }
-}
-
-impl Drop for Pipeline {
-    fn drop(&mut self) {
-        self.entrance.pipelines.remove(self.number);
     }
 }
 

@@ -1,7 +1,5 @@
 //! Kahuna's gRPC service `Locker`.
 
-use std::sync::Arc;
-
 use futures_util::TryStreamExt;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming, async_trait};
@@ -15,18 +13,28 @@ use crate::api::entrance::{Entrance, Replies};
 use crate::api::grpc::timeout_of;
 use crate::limits;
 
-pub fn add(routes: Routes, entrance: &Arc<Entrance>) -> Routes {
-    let locker = LockerServer::new(LockerApi(Arc::clone(entrance)));
+pub fn add(routes: Routes) -> Routes {
+    let locker = LockerServer::new(LockerApi);
     routes.add_service(locker.max_decoding_message_size(limits::REQUEST_BYTES_MAX))
 }
 
-#[derive(Clone)]
-struct LockerApi(Arc<Entrance>);
+struct LockerApi;
+
+/// One request of a batch, as a call of the same sender.
+fn single<T>(entrance: Entrance, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.extensions_mut().insert(entrance);
+    request
+}
 
 impl LockerApi {
     /// Answers one request of a batch, and never fails. If the payload is missing or does not match the type, an empty
     /// payload of that type takes its place, which is invalid input.
-    async fn answer(self, request: pb::BatchClientLockRequest) -> Result<pb::BatchClientLockResponse, Status> {
+    async fn answer(
+        self,
+        entrance: Entrance,
+        request: pb::BatchClientLockRequest,
+    ) -> Result<pb::BatchClientLockResponse, Status> {
         let asked = match (request.r#type(), request.payload) {
             (BatchType::TryLock, Some(asked @ Asked::TryLock(_)))
             | (BatchType::ExtendLock, Some(asked @ Asked::ExtendLock(_)))
@@ -38,12 +46,12 @@ impl LockerApi {
             (BatchType::GetLock, _) => Asked::GetLock(pb::GetLockRequest::default()),
         };
         let answer = match asked {
-            Asked::TryLock(asked) => Answer::TryLock(self.try_lock(Request::new(asked)).await?.into_inner()),
+            Asked::TryLock(asked) => Answer::TryLock(self.try_lock(single(entrance, asked)).await?.into_inner()),
             Asked::ExtendLock(asked) => {
-                Answer::ExtendLock(self.try_extend_lock(Request::new(asked)).await?.into_inner())
+                Answer::ExtendLock(self.try_extend_lock(single(entrance, asked)).await?.into_inner())
             }
-            Asked::Unlock(asked) => Answer::Unlock(self.unlock(Request::new(asked)).await?.into_inner()),
-            Asked::GetLock(asked) => Answer::GetLock(self.get_lock(Request::new(asked)).await?.into_inner()),
+            Asked::Unlock(asked) => Answer::Unlock(self.unlock(single(entrance, asked)).await?.into_inner()),
+            Asked::GetLock(asked) => Answer::GetLock(self.get_lock(single(entrance, asked)).await?.into_inner()),
         };
         Ok(pb::BatchClientLockResponse {
             r#type: request.r#type,
@@ -56,6 +64,7 @@ impl LockerApi {
 #[async_trait]
 impl Locker for LockerApi {
     async fn try_lock(&self, request: Request<pb::TryLockRequest>) -> Result<Response<pb::TryLockResponse>, Status> {
+        let entrance = Entrance::of(&request);
         let (timeout, request) = (timeout_of(request.metadata()), request.into_inner());
         let call = Call {
             operation: Operation::TryLock {
@@ -65,7 +74,7 @@ impl Locker for LockerApi {
             owner: &request.owner,
             durability: request.durability,
         };
-        let reply = call.answer(&self.0, timeout).await;
+        let reply = call.answer(&entrance, timeout).await;
         Ok(Response::new(pb::TryLockResponse {
             served_from: reply.served_from,
             r#type: reply.r#type,
@@ -77,6 +86,7 @@ impl Locker for LockerApi {
         &self,
         request: Request<pb::ExtendLockRequest>,
     ) -> Result<Response<pb::ExtendLockResponse>, Status> {
+        let entrance = Entrance::of(&request);
         let (timeout, request) = (timeout_of(request.metadata()), request.into_inner());
         let call = Call {
             operation: Operation::Extend {
@@ -86,7 +96,7 @@ impl Locker for LockerApi {
             owner: request.owner(),
             durability: request.durability,
         };
-        let reply = call.answer(&self.0, timeout).await;
+        let reply = call.answer(&entrance, timeout).await;
         Ok(Response::new(pb::ExtendLockResponse {
             served_from: reply.served_from,
             r#type: reply.r#type,
@@ -95,6 +105,7 @@ impl Locker for LockerApi {
     }
 
     async fn unlock(&self, request: Request<pb::UnlockRequest>) -> Result<Response<pb::UnlockResponse>, Status> {
+        let entrance = Entrance::of(&request);
         let (timeout, request) = (timeout_of(request.metadata()), request.into_inner());
         let call = Call {
             operation: Operation::Unlock,
@@ -102,7 +113,7 @@ impl Locker for LockerApi {
             owner: request.owner(),
             durability: request.durability,
         };
-        let reply = call.answer(&self.0, timeout).await;
+        let reply = call.answer(&entrance, timeout).await;
         Ok(Response::new(pb::UnlockResponse {
             served_from: reply.served_from,
             r#type: reply.r#type,
@@ -110,6 +121,7 @@ impl Locker for LockerApi {
     }
 
     async fn get_lock(&self, request: Request<pb::GetLockRequest>) -> Result<Response<pb::GetLockResponse>, Status> {
+        let entrance = Entrance::of(&request);
         let (timeout, request) = (timeout_of(request.metadata()), request.into_inner());
         let call = Call {
             operation: Operation::Get,
@@ -117,7 +129,7 @@ impl Locker for LockerApi {
             owner: &[],
             durability: request.durability,
         };
-        Ok(Response::new(call.answer(&self.0, timeout).await))
+        Ok(Response::new(call.answer(&entrance, timeout).await))
     }
 
     type BatchClientLockRequestsStream = Replies<pb::BatchClientLockResponse>;
@@ -126,9 +138,11 @@ impl Locker for LockerApi {
         &self,
         requests: Request<Streaming<pb::BatchClientLockRequest>>,
     ) -> Result<Response<Self::BatchClientLockRequestsStream>, Status> {
-        let api = self.clone();
-        let answers = requests.into_inner().map_ok(move |request| api.clone().answer(request));
+        let (entrance, sender) = (Entrance::of(&requests), Entrance::of(&requests));
+        let answers = requests
+            .into_inner()
+            .map_ok(move |request| Self.answer(sender.clone(), request));
         let answers = answers.try_buffer_unordered(limits::STREAM_REQUESTS_MAX);
-        Ok(Response::new(self.0.replies(answers)))
+        Ok(Response::new(entrance.replies(answers)))
     }
 }

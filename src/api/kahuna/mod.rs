@@ -22,7 +22,7 @@ mod pb {
 }
 
 /// An ephemeral lock is kapu's lock with this text before its name.
-const EPHEMERAL_PREFIX: &str = ".ephemeral/";
+pub const EPHEMERAL_PREFIX: &str = ".ephemeral/";
 
 #[derive(Clone, Copy)]
 enum Operation {
@@ -51,7 +51,7 @@ impl Call<'_> {
         match entrance.request(request, timeout).await {
             Ok(Answered { outcome, leader }) => Reply {
                 // Clients may send their next call to this URL.
-                served_from: leader.map(|address| format!("http://{address}")),
+                served_from: leader.map(|address| entrance.url_of(&address)),
                 ..reply_of(outcome)
             },
             Err(RequestError::InvalidInput(_)) => reply(ResponseType::InvalidInput),

@@ -1,9 +1,7 @@
 //! Kahuna's REST calls below `/v1/locks`.
 
-use std::sync::Arc;
-
 use axum::Router;
-use axum::extract::State;
+use axum::extract::Extension;
 use axum::routing::{MethodRouter, post};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::Deserialize;
@@ -26,7 +24,7 @@ struct Body {
     durability: i32,
 }
 
-pub fn router() -> Router<Arc<Entrance>> {
+pub fn router() -> Router {
     Router::new()
         .route(
             "/v1/locks/try-lock",
@@ -40,11 +38,11 @@ pub fn router() -> Router<Arc<Entrance>> {
         .route("/v1/locks/get-info", route(|_| Operation::Get))
 }
 
-fn route(operation: fn(i32) -> Operation) -> MethodRouter<Arc<Entrance>> {
-    post(move |State(entrance), Json(body): Json<Body>| answer(entrance, operation(body.expires_ms), body))
+fn route(operation: fn(i32) -> Operation) -> MethodRouter {
+    post(move |Extension(entrance), Json(body): Json<Body>| answer(entrance, operation(body.expires_ms), body))
 }
 
-async fn answer(entrance: Arc<Entrance>, operation: Operation, body: Body) -> Json<Value> {
+async fn answer(entrance: Entrance, operation: Operation, body: Body) -> Json<Value> {
     let owner = body.owner.and_then(|owner| BASE64_STANDARD.decode(owner).ok());
     let call = Call {
         operation,

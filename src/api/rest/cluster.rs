@@ -1,6 +1,6 @@
 //! The REST call that shows the cluster, so that a client finds its id and its other nodes.
 
-use axum::extract::State;
+use axum::extract::Extension;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -32,8 +32,8 @@ struct Member {
 
 /// Show the cluster, as this node knows it
 #[utoipa::path(get, path = "/v1/status", responses((status = OK, body = Status)))]
-pub async fn status(State(entrance): Node) -> Json<Status> {
-    let status = entrance.backend.status();
+pub async fn status(Extension(entrance): Node) -> Json<Status> {
+    let status = entrance.status();
     let member = |info: NodeInfo| Member {
         node: info.node.0,
         address: info.client_address,

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use axum::extract::{Extension, State};
+use axum::extract::Extension;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -13,7 +13,6 @@ use utoipa::ToSchema;
 use super::problem::{Kind, Problem};
 use super::{Json, Node, answer, respond};
 use crate::client::ClientError;
-use crate::client::proxy::Proxy;
 use crate::clock::{Clock, SystemClock, millis};
 use crate::lock::{Acquire, Outcome};
 use crate::service::TIMEOUT_DEFAULT;
@@ -69,11 +68,7 @@ struct Locked {
 ///
 /// If the owner already holds it, this prolongs the lease. A busy lock is the error 423, which names the holder.
 #[utoipa::path(post, path = "/v1/lock", request_body = Lock, responses((status = OK, body = Locked)))]
-pub async fn lock(
-    State(entrance): Node,
-    Extension(proxy): Extension<Proxy>,
-    Json(body): Json<Lock>,
-) -> Result<Response, Problem> {
+pub async fn lock(Extension(entrance): Node, Json(body): Json<Lock>) -> Result<Response, Problem> {
     let wanted = Acquire::try_from(pb::LockRequest {
         resource: body.resource,
         owner: body.owner.into(),
@@ -89,6 +84,7 @@ pub async fn lock(
     // The lease of the place may end between the turn and the next request.
     while waited_ms < body.wait_ms && matches!(answered.outcome, Outcome::Busy(_) | Outcome::Paused { .. }) {
         // From here on, the owner may get the lock although a request fails.
+        let proxy = entrance.proxy();
         let turn = proxy.wait_for_turn(&wanted, Duration::from_millis(body.wait_ms - waited_ms));
         entrance.until_stopped(turn).await.map_err(|error| match error {
             ClientError::Full(_) | ClientError::NotNow(_) => error.into(),
@@ -166,7 +162,7 @@ fn extended(outcome: Outcome) -> Result<Extended, Outcome> {
 ///
 /// After the errors 404 and 409, the lock is lost.
 #[utoipa::path(post, path = "/v1/extend", request_body = Extend, responses((status = OK, body = Extended)))]
-pub async fn extend(State(entrance): Node, Json(body): Json<Extend>) -> Result<Response, Problem> {
+pub async fn extend(Extension(entrance): Node, Json(body): Json<Extend>) -> Result<Response, Problem> {
     let request = pb::ExtendRequest {
         resource: body.resource,
         owner: body.owner.into(),
@@ -195,7 +191,7 @@ pub struct SetInfo {
 
 /// Replace what a holder tells about itself
 #[utoipa::path(post, path = "/v1/set-info", request_body = SetInfo, responses((status = OK, body = Extended)))]
-pub async fn set_info(State(entrance): Node, Json(body): Json<SetInfo>) -> Result<Response, Problem> {
+pub async fn set_info(Extension(entrance): Node, Json(body): Json<SetInfo>) -> Result<Response, Problem> {
     let request = pb::SetInfoRequest {
         resource: body.resource,
         owner: body.owner.into(),
@@ -241,7 +237,7 @@ struct KeptAlive {
 ///
 /// The status is 200 also if some of them were not prolonged: read `lost` and `failed`.
 #[utoipa::path(post, path = "/v1/keep-alive", request_body = KeepAlive, responses((status = OK, body = KeptAlive)))]
-pub async fn keep_alive(State(entrance): Node, Json(body): Json<KeepAlive>) -> Result<Response, Problem> {
+pub async fn keep_alive(Extension(entrance): Node, Json(body): Json<KeepAlive>) -> Result<Response, Problem> {
     let reference = |hold: Hold| pb::HoldReference {
         resource: hold.resource,
         fencing_token: hold.fencing_token,
@@ -294,7 +290,7 @@ fn unlocked(outcome: Outcome) -> Result<Unlocked, Outcome> {
 ///
 /// After the errors 404 and 409, the hold had ended before.
 #[utoipa::path(post, path = "/v1/unlock", request_body = Unlock, responses((status = OK, body = Unlocked)))]
-pub async fn unlock(State(entrance): Node, Json(body): Json<Unlock>) -> Result<Response, Problem> {
+pub async fn unlock(Extension(entrance): Node, Json(body): Json<Unlock>) -> Result<Response, Problem> {
     let request = pb::UnlockRequest {
         resource: body.resource,
         owner: body.owner.into(),
@@ -320,7 +316,7 @@ pub struct ForceRelease {
 
 /// End the hold of another owner
 #[utoipa::path(post, path = "/v1/force-release", request_body = ForceRelease, responses((status = OK, body = Unlocked)))]
-pub async fn force_release(State(entrance): Node, Json(body): Json<ForceRelease>) -> Result<Response, Problem> {
+pub async fn force_release(Extension(entrance): Node, Json(body): Json<ForceRelease>) -> Result<Response, Problem> {
     let request = pb::ForceReleaseRequest {
         resource: body.resource,
         fencing_token: body.fencing_token,

@@ -13,7 +13,7 @@ mod watch;
 
 use std::sync::Arc;
 
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::middleware::{self, Next};
 use axum::response::{AppendHeaders, IntoResponse, Response};
 use axum::routing::{any, get};
@@ -24,13 +24,13 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::entrance::{Answered, CLUSTER_KEY, Entrance, LEADER_KEY};
-use crate::client::proxy::Proxy;
 use crate::lock::{self, Outcome};
 use crate::service::TIMEOUT_DEFAULT;
 pub use extract::Json;
-use problem::{Kind, Problem};
+use problem::Kind;
+pub use problem::Problem;
 
-type Node = State<Arc<Entrance>>;
+type Node = Extension<Entrance>;
 
 #[derive(OpenApi)]
 #[openapi(
@@ -44,7 +44,7 @@ type Node = State<Arc<Entrance>>;
 )]
 struct Description;
 
-pub fn router(entrance: &Arc<Entrance>, proxy: Proxy) -> Router<Arc<Entrance>> {
+pub fn router() -> Router {
     let (router, mut description) = OpenApiRouter::with_openapi(Description::openapi())
         .routes(routes!(commands::lock, queries::get))
         .routes(routes!(commands::extend))
@@ -61,12 +61,11 @@ pub fn router(entrance: &Arc<Entrance>, proxy: Proxy) -> Router<Arc<Entrance>> {
     let description = Arc::new(description);
     router
         .route("/v1/terraform/{*resource}", any(terraform::answer))
-        .route_layer(middleware::from_fn_with_state(Arc::clone(entrance), check_cluster))
-        .route_layer(Extension(proxy))
+        .route_layer(middleware::from_fn(check_cluster))
         .route("/openapi.json", get(async move || Json(&*description).into_response()))
 }
 
-async fn check_cluster(State(entrance): Node, request: Request, next: Next) -> Result<Response, Problem> {
+async fn check_cluster(Extension(entrance): Node, request: Request, next: Next) -> Result<Response, Problem> {
     if let Some(value) = request.headers().get(CLUSTER_KEY) {
         let cluster = String::from_utf8_lossy(value.as_bytes()).parse();
         let invalid = |error| Problem::new(Kind::InvalidInput, format!("the header {CLUSTER_KEY}: {error}"));

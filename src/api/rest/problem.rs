@@ -2,7 +2,7 @@
 
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
-use http::header::CONTENT_TYPE;
+use http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
 use serde::Serialize;
 use utoipa::ToSchema;
 use utoipa::openapi::{Content, OpenApi, Ref, ResponseBuilder};
@@ -10,7 +10,7 @@ use utoipa::openapi::{Content, OpenApi, Ref, ResponseBuilder};
 use super::Json;
 use super::queries::Holder;
 use crate::client::ClientError;
-use crate::error::RequestError;
+use crate::error::{Denied, RequestError};
 use crate::lock::Outcome;
 use crate::types::InvalidInput;
 
@@ -19,6 +19,7 @@ const MEDIA_TYPE: &str = "application/problem+json";
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     InvalidInput,
+    Unauthenticated,
     Forbidden,
     WrongPath,
     NotHeld,
@@ -34,8 +35,9 @@ pub enum Kind {
 
 /// Each kind with its status, the end of its type, and its title.
 #[rustfmt::skip]
-const KINDS: [(Kind, u16, &str, &str); 12] = [
+const KINDS: [(Kind, u16, &str, &str); 13] = [
     (Kind::InvalidInput, 400, "invalid-input", "The call is invalid"),
+    (Kind::Unauthenticated, 401, "unauthenticated", "The client is not known"),
     (Kind::Forbidden, 403, "forbidden", "The call is not allowed"),
     (Kind::WrongPath, 404, "wrong-path", "There is no such path"),
     (Kind::NotHeld, 404, "not-held", "The lock is not held"),
@@ -83,7 +85,8 @@ impl Problem {
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.status).expect("the table has valid codes");
-        (status, [(CONTENT_TYPE, MEDIA_TYPE)], Json(self)).into_response()
+        let challenge = (status == StatusCode::UNAUTHORIZED).then_some([(WWW_AUTHENTICATE, "Bearer")]);
+        (status, challenge, [(CONTENT_TYPE, MEDIA_TYPE)], Json(self)).into_response()
     }
 }
 
@@ -111,10 +114,20 @@ impl From<InvalidInput> for Problem {
     }
 }
 
+impl From<Denied> for Problem {
+    fn from(denied: Denied) -> Self {
+        match denied {
+            Denied::Unauthenticated(detail) => Self::new(Kind::Unauthenticated, detail),
+            Denied::Forbidden(detail) => Self::new(Kind::Forbidden, detail),
+        }
+    }
+}
+
 impl From<RequestError> for Problem {
     fn from(error: RequestError) -> Self {
         let kind = match error {
             RequestError::InvalidInput(_) => Kind::InvalidInput,
+            RequestError::Denied(denied) => return denied.into(),
             RequestError::Full(_) => Kind::Full,
             RequestError::OtherCluster(_) => Kind::OtherCluster,
             _ if error.is_definite() => Kind::Unavailable,
@@ -128,6 +141,7 @@ impl From<ClientError> for Problem {
     fn from(error: ClientError) -> Self {
         let kind = match error {
             ClientError::InvalidInput(_) => Kind::InvalidInput,
+            ClientError::Denied(denied) => return denied.into(),
             ClientError::Full(_) => Kind::Full,
             ClientError::Compacted => Kind::Compacted,
             _ if error.is_definite() => Kind::Unavailable,

@@ -1,6 +1,6 @@
 //! The REST calls that show holders and waiters.
 
-use axum::extract::{Extension, State};
+use axum::extract::Extension;
 use axum::response::Response;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,6 @@ use utoipa::{IntoParams, ToSchema};
 use super::extract::Params;
 use super::problem::{Kind, Problem};
 use super::{Json, Node, answer};
-use crate::client::proxy::Proxy;
 use crate::limits::PAGE_ITEMS_MAX;
 use crate::lock::{self, ListRange, Outcome, Query, Request};
 use crate::types::{Resource, check_prefix};
@@ -61,7 +60,7 @@ struct Held {
 ///
 /// A free lock is the error 404.
 #[utoipa::path(get, path = "/v1/lock", params(Get), responses((status = OK, body = Held)))]
-pub async fn get(State(entrance): Node, Params(params): Params<Get>) -> Result<Response, Problem> {
+pub async fn get(Extension(entrance): Node, Params(params): Params<Get>) -> Result<Response, Problem> {
     let resource = Resource::new(&params.resource)?;
     let reply = |outcome| match outcome {
         Outcome::Got {
@@ -113,13 +112,13 @@ struct Item {
 
 /// List holders or waiters
 #[utoipa::path(get, path = "/v1/locks", params(List), responses((status = OK, body = Page)))]
-pub async fn list(Extension(proxy): Extension<Proxy>, Params(params): Params<List>) -> Result<Json<Page>, Problem> {
+pub async fn list(Extension(entrance): Node, Params(params): Params<List>) -> Result<Json<Page>, Problem> {
     let range = ListRange {
         waiters: params.waiting,
         prefix: check_prefix(&params.prefix)?,
         after: params.after.as_deref().map(decode_after).transpose()?,
     };
-    let (mut list, mut items) = (proxy.client().list_range(range).await?, Vec::new());
+    let (mut list, mut items) = (entrance.proxy().client().list_range(range).await?, Vec::new());
     while items.len() < PAGE_ITEMS_MAX
         && let Some(item) = list.next().await?
     {

@@ -4,7 +4,7 @@
 //! hold. Terraform never renews a lock, so the lease is the longest one by default. kapu does not store the state.
 
 use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, Request as HttpRequest, State};
+use axum::extract::{Extension, Path, Request as HttpRequest};
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use http::header::ALLOW;
@@ -33,7 +33,7 @@ struct Run {
 }
 
 pub async fn answer(
-    State(entrance): Node,
+    Extension(entrance): Node,
     path: Result<Path<String>, PathRejection>,
     Params(lease): Params<Lease>,
     request: HttpRequest,

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 
-use axum::extract::{Extension, State};
+use axum::extract::Extension;
 use axum::response::IntoResponse;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use futures_util::{StreamExt, stream};
@@ -13,7 +13,6 @@ use utoipa::{IntoParams, ToSchema};
 use super::Node;
 use super::extract::Params;
 use super::problem::{Kind, Problem};
-use crate::client::proxy::Proxy;
 use crate::client::{ClientError, Watch};
 use crate::types::check_prefix;
 
@@ -51,11 +50,11 @@ pub struct LockEvent {
 /// `failed`, the stream ends: continue with the last id. The data of these two is a `Problem`.
 #[utoipa::path(get, path = "/v1/watch", params(Selection), responses((status = OK, content_type = "text/event-stream")))]
 pub async fn watch(
-    State(entrance): Node,
-    Extension(proxy): Extension<Proxy>,
+    Extension(entrance): Node,
     headers: HeaderMap,
     Params(selection): Params<Selection>,
 ) -> Result<impl IntoResponse, Problem> {
+    let proxy = entrance.proxy();
     let (client, prefix) = (proxy.client(), check_prefix(&selection.prefix)?);
     let last = headers
         .get("last-event-id")

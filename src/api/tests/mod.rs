@@ -4,6 +4,7 @@
 //!
 //! This file has the double and its clients; the tests are in the other files of the folder.
 
+mod entry_points;
 mod pipeline;
 mod serving;
 mod unary;
@@ -128,6 +129,15 @@ struct Served {
     ended: oneshot::Receiver<()>,
 }
 
+fn options() -> Options {
+    Options {
+        open_probes: false,
+        reflection: true,
+        spawn: Arc::new(TokioSpawn),
+        seed: 1,
+    }
+}
+
 async fn start() -> Served {
     let (double, asked) = mpsc::unbounded_channel();
     let (stop, stopped) = oneshot::channel();
@@ -137,15 +147,13 @@ async fn start() -> Served {
     let has_map = Arc::clone(&backend.has_map);
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.0.local_addr().unwrap();
-    let options = Options {
-        reflection: false,
-        spawn: Arc::new(TokioSpawn),
-        seed: 1,
+    let all = move |running| {
+        Port::for_clients(Arc::new(backend), Security::default(), options(), running).guard(routes(&options()))
     };
-    let all = move |running| routes(&Arc::new(Entrance::new(Arc::new(backend), running)), &options);
-    let serving = listener.serve_routes(all, Box::pin(stopped));
     let task = async move {
-        serving.await;
+        listener
+            .serve_routes(&Security::default(), all, Box::pin(stopped))
+            .await;
         let _ = end.send(());
     };
     TokioSpawn.spawn("api", Box::pin(task));

@@ -52,6 +52,7 @@ async fn a_wrong_request_fails_alone_and_the_pipeline_goes_on() {
                 timeout_ms: 0,
                 cluster_id: 0,
                 forward: false,
+                identity: String::new(),
             })
             .unwrap();
     }
@@ -144,6 +145,7 @@ async fn a_broken_stream_ends_although_a_request_waits_for_a_lock() {
             timeout_ms: 0,
             cluster_id: 0,
             forward: false,
+            identity: String::new(),
         })
         .unwrap();
     assert_eq!(line.replies.message().await.unwrap_err().code(), Code::OutOfRange);
@@ -177,6 +179,7 @@ async fn a_message_over_the_limit_ends_its_stream_only() {
             timeout_ms: 0,
             cluster_id: 0,
             forward: false,
+            identity: String::new(),
         })
         .unwrap();
     reply(Ok(Outcome::Unlocked));
@@ -200,6 +203,7 @@ async fn a_cluster_that_was_taken_without_the_map_is_checked_again() {
         id,
         cluster_id: 9,
         forward: false,
+        identity: String::new(),
         timeout_ms: 0,
         operation: Some(pb::pipeline_request::Operation::Get(get("a"))),
     };

@@ -18,6 +18,7 @@ use crate::cli::output::Output;
 use crate::cli::seams::entropy;
 use crate::client::{Client, ClientError};
 use crate::limits;
+use crate::security::Credentials;
 use crate::types::Resource;
 
 const CYCLE_WORKERS_DEFAULT: usize = 64;
@@ -67,7 +68,7 @@ impl Names {
 ///
 /// # Errors
 /// [`Failure`] if nothing could be measured.
-pub async fn run(args: BenchArgs, client: Client, output: Output) -> Result<Exit, Failure> {
+pub async fn run(args: BenchArgs, client: Client, credentials: &Credentials, output: Output) -> Result<Exit, Failure> {
     let names = Names { run: entropy()? };
     let workers = |default| {
         args.workers
@@ -93,7 +94,7 @@ pub async fn run(args: BenchArgs, client: Client, output: Output) -> Result<Exit
             match args.contend.and_then(|locks| usize::try_from(locks).ok()) {
                 Some(locks) => contend::run(client, names, (workers, locks), length, args.ttl, output).await,
                 None => {
-                    let clients = connect(client, args.clients).await?;
+                    let clients = connect(client, credentials, args.clients).await?;
                     cycle::run(&clients, &names, workers, length, args.ttl, output).await
                 }
             }
@@ -102,10 +103,10 @@ pub async fn run(args: BenchArgs, client: Client, output: Output) -> Result<Exit
 }
 
 /// `count` clients of the cluster of `first`.
-async fn connect(first: Client, count: u64) -> Result<Vec<Client>, ClientError> {
+async fn connect(first: Client, credentials: &Credentials, count: u64) -> Result<Vec<Client>, ClientError> {
     let mut clients = vec![first];
     for _ in 1..count {
-        clients.push(clients[0].connect_again().await?);
+        clients.push(clients[0].connect_again(credentials.clone()).await?);
     }
     Ok(clients)
 }
@@ -116,6 +117,7 @@ fn kind(error: &ClientError) -> &'static str {
         ClientError::Unreachable { .. } | ClientError::NoLeader { .. } => "unreachable",
         ClientError::Unknown { .. } => "unknown",
         ClientError::Overloaded { .. } => "overloaded",
+        ClientError::Denied(_) => "denied",
         ClientError::Full(_) => "full",
         _ => "invalid_input",
     }

@@ -13,6 +13,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::cli::certs;
 use crate::cli::child::{Change, Child};
 use crate::cli::dev::data::DataDir;
 use crate::cli::dev::nodes::{Death, Nodes};
@@ -27,6 +28,8 @@ use crate::client::Client;
 use crate::clock::{Clock, SystemClock};
 use crate::config::LogEngine;
 use crate::limits;
+use crate::network::PeerProtocol;
+use crate::security::{Credentials, NODE_NAME_DEFAULT, Tls};
 use crate::types::ClusterId;
 
 /// The maximum time until all partitions have a leader.
@@ -55,6 +58,18 @@ pub struct DevArgs {
     /// How the nodes store the log: ring, redb or sqlite [default: ring]
     #[arg(long, env = "KAPU_LOG_ENGINE", value_name = "NAME")]
     log_engine: Option<LogEngine>,
+    /// Use TLS and authentication, with the files of `kapu certs` in DIR/certs; also sets KAPU_TLS_DIR
+    #[arg(long)]
+    tls: bool,
+    /// How the nodes send to each other
+    #[arg(
+        long,
+        value_name = "grpc|rest",
+        hide_possible_values = true,
+        value_enum,
+        default_value_t
+    )]
+    peer_protocol: PeerProtocol,
     /// A command to run with KAPU_ENDPOINTS and KAPU_CLUSTER set, and with `kapu` on its PATH; when it ends, the
     /// cluster stops
     #[arg(last = true, value_name = "CMD")]
@@ -77,6 +92,8 @@ pub async fn run(args: DevArgs, log_format: LogFormat) -> Result<Exit, Failure> 
         partitions: args.partitions,
         log_engine: args.log_engine,
         log_format,
+        certs: args.tls.then(|| prepare_certs(data.path(), args.nodes)).transpose()?,
+        peer_protocol: args.peer_protocol,
     };
     let mut nodes = Nodes::new(plan);
     let result = tokio::select! {
@@ -101,6 +118,16 @@ pub async fn run(args: DevArgs, log_format: LogFormat) -> Result<Exit, Failure> 
     result
 }
 
+/// Creates the certificates, unless an earlier run has left them. Returns their folder.
+fn prepare_certs(data: &Path, nodes: u64) -> Result<PathBuf, Failure> {
+    let folder = std::path::absolute(data.join("certs")).map_err(|error| Failure::new(Exit::No, error))?;
+    if !folder.exists() {
+        let hosts: Vec<_> = (0..nodes).map(|_| "127.0.0.1".to_owned()).collect();
+        certs::init(&folder, &hosts, NODE_NAME_DEFAULT, Duration::from_hours(3650 * 24))?;
+    }
+    Ok(folder)
+}
+
 /// The exit code after a signal: Ctrl-C is the normal way to stop a cluster without a command.
 fn ended_by(stop: Stop, args: &DevArgs) -> Exit {
     if stop == Stop::Interrupt && args.command.is_empty() {
@@ -115,7 +142,7 @@ fn ended_by(stop: Stop, args: &DevArgs) -> Exit {
 async fn start(nodes: &mut Nodes) -> Result<Exit, Failure> {
     for attempt in 1.. {
         nodes.start()?;
-        let ready = wait_ready(nodes.endpoints(), nodes.count());
+        let ready = wait_ready(nodes.endpoints(), nodes.count(), nodes.tls_dir());
         let death = tokio::select! {
             biased;
             death = nodes.next_death() => death,
@@ -135,8 +162,14 @@ async fn start(nodes: &mut Nodes) -> Result<Exit, Failure> {
 }
 
 /// Waits until all nodes reply and all partitions have a leader. Returns the id of the cluster.
-async fn wait_ready(endpoints: Vec<String>, count: usize) -> Result<ClusterId, Failure> {
-    let client = Client::connect(endpoints).await?.with_timeout(ASK_MAX);
+async fn wait_ready(endpoints: Vec<String>, count: usize, tls_dir: Option<PathBuf>) -> Result<ClusterId, Failure> {
+    let credentials = match tls_dir {
+        Some(folder) => Credentials::default().with_tls(Tls::load(&folder, NODE_NAME_DEFAULT)?),
+        None => Credentials::default(),
+    };
+    let client = Client::connect_with(endpoints, credentials)
+        .await?
+        .with_timeout(ASK_MAX);
     let start = SystemClock.now();
     loop {
         let view = look(&client, ASK_MAX).await;
@@ -165,11 +198,12 @@ async fn work(args: &DevArgs, binary: &Path, nodes: &mut Nodes, signals: &mut Si
         return watch(nodes, signals).await;
     }
     stderr::write(text.as_bytes());
-    let variables = [
+    let mut variables = vec![
         ("KAPU_ENDPOINTS", nodes.endpoints().join(",").into()),
         ("KAPU_CLUSTER", nodes.cluster.to_string().into()),
         ("PATH", path_with(binary)?),
     ];
+    variables.extend(nodes.tls_dir().map(|folder| ("KAPU_TLS_DIR", folder.into())));
     let child = Child::start(&args.command, &variables).await?;
     Ok(attend(child, nodes, signals).await)
 }
@@ -178,11 +212,13 @@ async fn work(args: &DevArgs, binary: &Path, nodes: &mut Nodes, signals: &mut Si
 fn describe(nodes: &Nodes) -> String {
     let mut rows = vec![["NODE", "PID", "ADDRESS", "LOG"].map(String::from).to_vec()];
     rows.extend(nodes.rows());
+    let tls = nodes.tls_dir().map(|folder| format!(" KAPU_TLS_DIR={folder:?}"));
     format!(
-        "{}export KAPU_ENDPOINTS={} KAPU_CLUSTER={}\n",
+        "{}export KAPU_ENDPOINTS={} KAPU_CLUSTER={}{}\n",
         table(&rows),
         nodes.endpoints().join(","),
-        nodes.cluster
+        nodes.cluster,
+        tls.unwrap_or_default()
     )
 }
 
@@ -258,6 +294,8 @@ mod tests {
             data_dir: None,
             partitions: None,
             log_engine: None,
+            tls: false,
+            peer_protocol: PeerProtocol::Grpc,
             command: command.iter().map(OsString::from).collect(),
         };
         assert_eq!(ended_by(Stop::Interrupt, &args(&[])), Exit::Yes);

@@ -16,6 +16,7 @@ use crate::cli::dev::plan::Plan;
 use crate::cli::dev::ports::free_addresses;
 use crate::cli::exit::{Exit, Failure};
 use crate::clock::{Clock, SystemClock};
+use crate::security::ADMIN;
 use crate::types::ClusterId;
 
 /// How often to check whether a node has ended.
@@ -87,6 +88,12 @@ impl Nodes {
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
         self.running.iter().map(|node| node.address.clone()).collect()
+    }
+
+    /// The folder with the certificate for clients, if the nodes use TLS.
+    #[must_use]
+    pub fn tls_dir(&self) -> Option<PathBuf> {
+        Some(self.plan.certs.as_ref()?.join(ADMIN))
     }
 
     /// The number of nodes.

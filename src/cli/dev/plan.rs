@@ -8,9 +8,11 @@ use std::process::Stdio;
 
 use tokio::process::Command;
 
+use crate::cli::certs::ACCESS_FILE;
 use crate::cli::dev::nodes::Node;
 use crate::cli::logging::LogFormat;
 use crate::config::LogEngine;
+use crate::network::PeerProtocol;
 
 /// The settings of the cluster.
 #[derive(Clone, Debug)]
@@ -27,6 +29,10 @@ pub struct Plan {
     pub log_engine: Option<LogEngine>,
     /// The format of the logs.
     pub log_format: LogFormat,
+    /// The folder of the certificates, if the nodes use TLS.
+    pub certs: Option<PathBuf>,
+    /// How the nodes send their frames.
+    pub peer_protocol: PeerProtocol,
 }
 
 impl Plan {
@@ -84,6 +90,13 @@ impl Plan {
         }
         if let Some(engine) = self.log_engine {
             arguments.extend(["--log-engine", engine.name()].map(OsString::from));
+        }
+        if let Some(certs) = &self.certs {
+            arguments.extend(["--tls-dir".into(), certs.join(format!("node-{id}")).into()]);
+            arguments.extend(["--access".into(), certs.join(ACCESS_FILE).into()]);
+        }
+        if self.peer_protocol == PeerProtocol::Rest {
+            arguments.extend(["--peer-protocol".into(), "rest".into()]);
         }
         if self.log_format == LogFormat::Json {
             arguments.extend(["--log-format".into(), "json".into()]);

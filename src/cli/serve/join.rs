@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use super::discover::{self, Methods};
 use super::not_started;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
@@ -12,7 +13,8 @@ use crate::clock::{Clock as _, SystemClock};
 use crate::config::check_reachable;
 use crate::env::Env;
 use crate::error::CallError;
-use crate::node::{JoinError, Node};
+use crate::node::{JoinError, Node, NodeBuilder};
+use crate::security::Credentials;
 use crate::server;
 use crate::service;
 use crate::status::NodeStatus;
@@ -24,12 +26,17 @@ const OWN_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two attempts to reach the cluster.
 const STATUS_PAUSE: Duration = Duration::from_millis(250);
 
+/// How long a node tries the addresses that it has found, before it searches again.
+const ATTEMPT_MAX: Duration = Duration::from_secs(12);
+/// The pause between two searches.
+const SEARCH_PAUSE: Duration = Duration::from_secs(1);
+
 /// Starts the node. With `--join`, first waits until the cluster has admitted it.
 ///
 /// # Errors
 /// [`Failure`] if the node cannot start, or if the cluster refuses it.
-pub async fn start(env: Env, config: &ServeConfig) -> Result<Node, Failure> {
-    if let Some(Ok(other)) = status_at_own_address(config).await {
+pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) -> Result<Node, Failure> {
+    if let Some(Ok(other)) = status_at_own_address(config, credentials).await {
         return Err(Failure::new(
             Exit::Usage,
             format_args!(
@@ -43,42 +50,111 @@ pub async fn start(env: Env, config: &ServeConfig) -> Result<Node, Failure> {
     let Some(endpoints) = &config.join else {
         return builder.start().await.map_err(not_started);
     };
-    let client = Client::connect(endpoints.iter().cloned()).await?;
-    let client = match &config.cluster {
-        Some(cluster) => client.of_cluster(cluster),
-        None => client,
-    };
     let (_, home) = storage::prepare(&env).map_err(|error| not_started(error.into()))?;
-    match home {
-        Some(home) => client.use_cluster(home.cluster_id),
-        None => {
+    let searches = endpoints.iter().any(|text| discover::split(text).is_some());
+    let methods = searches.then(|| Methods::parse(endpoints, config)).transpose()?;
+    let connect = async |endpoints| Client::connect_with(endpoints, credentials.clone()).await;
+    let client = match (home, methods) {
+        (None, Some(methods)) => search_until_admitted(&builder, &methods, config, credentials).await?,
+        (None, None) => {
+            let client = connect(endpoints.clone()).await?;
+            let client = config
+                .cluster
+                .as_ref()
+                .map(|cluster| client.of_cluster(cluster))
+                .unwrap_or(client);
             choose_cluster(&client).await?;
             check_cluster(&client, config).await?;
             check_ports(config).await?;
+            client
         }
-    }
-    let joined = builder.join(&client.administrator(), &|words| note(words)).await;
-    joined.map_err(|error| match error {
+        (Some(home), methods) => {
+            let endpoints = match methods {
+                None => endpoints.clone(),
+                Some(methods) => match methods.find_cluster(&home.cluster_id.to_string(), credentials).await {
+                    Ok((_, members)) => members,
+                    // A member starts without discovery, too.
+                    Err(_) => vec![config.node.client_address.clone()],
+                },
+            };
+            let client = connect(endpoints).await?;
+            client.use_cluster(home.cluster_id);
+            client
+        }
+    };
+    builder
+        .join(&client.administrator(), &|words| note(words))
+        .await
+        .map_err(not_joined)
+}
+
+fn not_joined(error: JoinError) -> Failure {
+    match error {
         JoinError::Start(error) => not_started(error),
         JoinError::Refused(_) | JoinError::OtherCluster { .. } => Failure::new(Exit::No, error),
-    })
+    }
+}
+
+/// Searches for the cluster before each attempt. A node that finds none waits: it never founds one.
+async fn search_until_admitted(
+    builder: &NodeBuilder,
+    methods: &Methods,
+    config: &ServeConfig,
+    credentials: &Credentials,
+) -> Result<Client, Failure> {
+    check_ports(config).await?;
+    let (wanted, mut said) = (config.cluster.as_ref().unwrap_or(&config.node.cluster), None);
+    loop {
+        let (cluster, members) = match methods.find_cluster(wanted, credentials).await {
+            Ok(found) => found,
+            Err(reason) => {
+                if said.as_ref() != Some(&reason) {
+                    note(format_args!(
+                        "waiting for the cluster to join (--join never founds one): {}",
+                        said.insert(reason)
+                    ));
+                }
+                SystemClock.sleep(SEARCH_PAUSE).await;
+                continue;
+            }
+        };
+        let client = Client::connect_with(members, credentials.clone()).await?;
+        client.use_cluster(cluster);
+        let attempt = async {
+            check_cluster(&client, config).await?;
+            builder
+                .request_admission(&client.administrator(), &|words| note(words))
+                .await
+                .map_err(not_joined)
+        };
+        tokio::select! {
+            biased;
+            admitted = attempt => return admitted.map(|()| client.clone()),
+            () = SystemClock.sleep(ATTEMPT_MAX) => {}
+        }
+    }
 }
 
 /// The status of the node that replies at the client address of this node, if that differs from the address on which it
 /// listens.
-async fn status_at_own_address(config: &ServeConfig) -> Option<Result<NodeStatus, CallError>> {
+async fn status_at_own_address(
+    config: &ServeConfig,
+    credentials: &Credentials,
+) -> Option<Result<NodeStatus, CallError>> {
     let address = &config.node.client_address;
     if *address == config.listen {
         return None;
     }
-    let client = Client::connect([address.clone()]).await.ok()?;
+    let client = Client::connect_with([address.clone()], credentials.clone())
+        .await
+        .ok()?;
     let statuses = client.administrator().with_timeout(OWN_STATUS_TIMEOUT).status().await;
     statuses.into_iter().map(|(_, status)| status).next()
 }
 
 /// Prints a warning if clients cannot reach this node at the address that they get from the cluster.
-async fn check_own_address(node: &Node, config: &ServeConfig) {
-    let reason = match status_at_own_address(config).await {
+async fn check_own_address(node: &Node, config: &ServeConfig, credentials: &Credentials) {
+    let reason = match status_at_own_address(config, credentials).await {
         Some(Ok(status)) if status.node_id != node.handle().own_address().0 => {
             format!("node {} answers there", status.node_id)
         }
@@ -177,8 +253,8 @@ async fn check_ports(config: &ServeConfig) -> Result<(), Failure> {
 
 /// Checks the client address of a node that has started, and prints a message when a node that is new or has moved is a
 /// voter of all partitions. Never completes.
-pub async fn settle(node: &Node, config: &ServeConfig) -> Infallible {
-    check_own_address(node, config).await;
+pub async fn settle(node: &Node, config: &ServeConfig, credentials: &Credentials) -> Infallible {
+    check_own_address(node, config, credentials).await;
     let handle = node.handle();
     if !handle.unsettled().is_empty() {
         handle.settled().await;

@@ -29,7 +29,7 @@ impl Client {
         let found = core.cluster.get_or_try_init(async || {
             let mut backoff = Backoff::new(FIND_PAUSE_MIN, FIND_PAUSE_MAX);
             loop {
-                if let Some(cluster) = self.request_cluster(timeout).await.map_err(ClientError::WhichCluster)? {
+                if let Some(cluster) = self.request_cluster(timeout).await? {
                     return Ok(AtomicU64::new(cluster.0));
                 }
                 let pause = self.pause(&mut backoff);
@@ -53,15 +53,22 @@ impl Client {
         }
         let mut last = "no node knows the cluster".to_owned();
         let endpoints = lock(&self.core.router).endpoints();
-        for endpoint in endpoints {
+        let mut refusals = Vec::new();
+        for endpoint in &endpoints {
             let timeout = self.timeout.min(STATUS_TIMEOUT_MAX);
             match self.core.env.caller.status(endpoint.as_str(), timeout).await {
                 Ok(status) if self.core.is_of_cluster(&status) && !status.partitions.is_empty() => {
                     return Ok(u32::try_from(status.partitions.len()).unwrap_or(u32::MAX));
                 }
                 Ok(_) => {}
-                Err(error) => last = error.reason(),
+                Err(error) => {
+                    refusals.extend(error.unauthenticated().cloned());
+                    last = error.reason();
+                }
             }
+        }
+        if let Some(denied) = refusals.into_iter().nth(endpoints.len() / 2) {
+            return Err(denied.into());
         }
         Err(ClientError::Unreachable {
             endpoints: self.endpoints_text(),
@@ -72,7 +79,7 @@ impl Client {
 
     /// Requests the status of all endpoints in parallel, with a timeout of half of `timeout`. `None` if the endpoints
     /// must be asked again; the reasons are then kept in the core, where concurrent calls find them too.
-    async fn request_cluster(&self, timeout: Duration) -> Result<Option<ClusterId>, String> {
+    async fn request_cluster(&self, timeout: Duration) -> Result<Option<ClusterId>, ClientError> {
         let core = &*self.core;
         let (sender, mut answers) = mpsc::channel(core.endpoints.len());
         for endpoint in &core.endpoints {
@@ -91,7 +98,7 @@ impl Client {
         let mut choice = ClusterChoice::new(core.configured.as_deref(), &core.endpoints);
         let (mut answers_by, mut leaderless) = (Vec::new(), None);
         let mut grace: BoxFuture<'static, ()> = Box::pin(std::future::pending());
-        let mut majority = None;
+        let (mut majority, mut refusals) = (None, Vec::new());
         loop {
             let answer = tokio::select! {
                 biased;
@@ -104,7 +111,10 @@ impl Client {
                     leaderless = leaderless.or_else(|| without_leader(&status));
                     answers_by.push((endpoint, None));
                 }
-                Some((endpoint, Err(error))) => answers_by.push((endpoint, Some(error.reason()))),
+                Some((endpoint, Err(error))) => {
+                    refusals.extend(error.unauthenticated().cloned());
+                    answers_by.push((endpoint, Some(error.reason())));
+                }
                 None => break,
             }
             // The remaining endpoints may belong to a successor of that cluster, so wait a little for them.
@@ -123,6 +133,12 @@ impl Client {
             None if answers_by.iter().all(|(_, reason)| reason.is_some()) => Reasons::Other(answers),
             None => Reasons::Other(format!("{}; {answers}", choice.explain())),
         };
-        choice.decide()
+        match (
+            choice.decide().map_err(ClientError::WhichCluster)?,
+            refusals.into_iter().nth(core.endpoints.len() / 2),
+        ) {
+            (None, Some(denied)) => Err(ClientError::Denied(denied)),
+            (cluster, _) => Ok(cluster),
+        }
     }
 }

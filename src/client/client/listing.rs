@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use super::Client;
 use crate::client::ClientError;
 use crate::lock::{Command, Holder, ListRange, Listed, Outcome, Query, Request};
-use crate::types::{FencingToken, PartitionId, Resource};
+use crate::types::{FencingToken, Identity, PartitionId, Resource};
 
 /// The items of one partition that the cluster has sent and the caller has not taken.
 struct Part {
@@ -108,6 +108,7 @@ impl Client {
             resource,
             fencing_token,
             skips_delay,
+            by: Identity::default(),
         };
         let answer = self.perform(&Request::Command(command), self.timeout()).await?;
         Ok(answer.into_freed())

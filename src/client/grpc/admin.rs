@@ -5,7 +5,8 @@ use tonic::{Code, Status};
 use super::connection::Connection;
 use crate::admin::{AdminReply, AdminRequest, RemovalStep};
 use crate::clock::BoxFuture;
-use crate::error::{AdminError, LeaderHint, NotLeader};
+use crate::error::{AdminError, Denied, LeaderHint, NotLeader};
+use crate::security::channel::Channel;
 use crate::types::{ClusterId, NodeId, PartitionId};
 use crate::wire::admin::{decode_admission, encode_admit, encode_removal};
 use crate::wire::{decode_status, pb};
@@ -24,7 +25,10 @@ impl Connection {
         timer: BoxFuture<'static, ()>,
     ) -> Result<AdminReply, AdminError> {
         let ask = async {
-            let pipeline = self.pipeline().await.map_err(AdminError::Unreachable)?;
+            let pipeline = self
+                .pipeline()
+                .await
+                .map_err(|error| AdminError::Unreachable(error.reason()))?;
             let answer = send(self.cluster_client(&pipeline), request, cluster).await;
             answer.map_err(|status| error_of(&status))
         };
@@ -37,7 +41,7 @@ impl Connection {
 }
 
 async fn send(
-    mut client: ClusterServiceClient<tonic::transport::Channel>,
+    mut client: ClusterServiceClient<Channel>,
     request: AdminRequest,
     ClusterId(cluster_id): ClusterId,
 ) -> Result<AdminReply, Status> {
@@ -99,6 +103,8 @@ fn error_of(status: &Status) -> AdminError {
             })
         }
         (Some("refused"), _) | (None, Code::InvalidArgument) => AdminError::Refused(message),
+        (_, Code::PermissionDenied) => Denied::Forbidden(message).into(),
+        (_, Code::Unauthenticated) => Denied::Unauthenticated(message).into(),
         (Some("not-now"), _) => AdminError::NotNow(message),
         // The request was not executed there. Another endpoint may belong to the right cluster.
         (Some("stopping" | "other-cluster"), _) => AdminError::Unreachable(message),

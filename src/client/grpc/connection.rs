@@ -3,29 +3,29 @@
 //! All calls that wait for the same connection attempt get its error, and so do calls in the next moment: otherwise
 //! each call would try to reach a node that is down. There is no reconnect in the background; the next call connects.
 
-use std::error::Error;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use http::Uri;
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
+use tonic::{Code, Status};
 
-use super::Listeners;
 use super::pipeline::{Calls, Outgoing, Pipeline, Sent};
+use super::{GrpcCaller, Listeners};
 use crate::client::CallOptions;
 use crate::clock::{BoxFuture, Clock};
 use crate::env::Spawn;
-use crate::error::CallError;
+use crate::error::{CallError, Denied, RequestError};
 use crate::limits;
 use crate::lock::{Outcome, Request};
+use crate::security::channel::{self, Channel};
+use crate::security::{Credentials, TlsFailure};
 use crate::status::NodeStatus;
 use crate::wire::{self, pb};
 use pb::cluster_service_client::ClusterServiceClient;
 use pb::lock_service_client::LockServiceClient;
 
-/// Timeout for the connection and the stream together: a suspended node accepts connections but sends nothing.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long calls get the error of a failed connection attempt instead of a new attempt.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 /// After this time without data, a keep-alive ping is sent.
@@ -39,6 +39,7 @@ const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 pub struct Connection {
     endpoint: String,
     origin: Uri,
+    credentials: Credentials,
     clock: Arc<dyn Clock>,
     spawn: Arc<dyn Spawn>,
     listeners: Arc<Listeners>,
@@ -49,24 +50,19 @@ pub struct Connection {
 
 struct Failed {
     at: Duration,
-    reason: String,
+    error: CallError,
 }
 
 impl Connection {
-    /// A connection to an endpoint, not open yet. The paths of its requests begin with that of `origin`.
-    pub fn new(
-        (endpoint, origin): (&str, Uri),
-        clock: Arc<dyn Clock>,
-        spawn: Arc<dyn Spawn>,
-        listeners: Arc<Listeners>,
-    ) -> Self {
-        let endpoint = endpoint.to_owned();
+    /// A connection of `caller` to an endpoint, not open yet.
+    pub fn new(endpoint: &str, caller: &GrpcCaller) -> Self {
         Self {
-            endpoint,
-            origin,
-            clock,
-            spawn,
-            listeners,
+            endpoint: endpoint.to_owned(),
+            origin: caller.origin.clone(),
+            credentials: caller.credentials.clone(),
+            clock: Arc::clone(&caller.clock),
+            spawn: Arc::clone(&caller.spawn),
+            listeners: Arc::clone(&caller.listeners),
             live: Mutex::default(),
             connecting: AsyncMutex::default(),
         }
@@ -85,7 +81,7 @@ impl Connection {
     ) -> Result<Outcome, CallError> {
         let pipeline = tokio::select! {
             biased;
-            pipeline = self.pipeline() => pipeline.map_err(|reason| self.unreachable(reason))?,
+            pipeline = self.pipeline() => pipeline?,
             () = &mut timer => return Err(self.unreachable("the timeout ended before a connection was open".to_owned())),
         };
         let mut call = tokio::select! {
@@ -101,7 +97,10 @@ impl Connection {
                 Sent::No => return Err(self.queue_full()),
             },
         };
-        answer.map_err(|reason| self.lost(reason))?.map_err(CallError::Request)
+        match answer.map_err(|reason| self.lost(reason))? {
+            Err(RequestError::Denied(Denied::Unauthenticated(reason))) => Err(self.refused(&pipeline, reason)),
+            result => Ok(result?),
+        }
     }
 
     /// Requests the status of the node until `timer` completes.
@@ -110,12 +109,15 @@ impl Connection {
     /// [`CallError::Unreachable`] or [`CallError::Lost`].
     pub async fn status(&self, timer: BoxFuture<'static, ()>) -> Result<NodeStatus, CallError> {
         let ask = async {
-            let pipeline = self.pipeline().await.map_err(|reason| self.unreachable(reason))?;
+            let pipeline = self.pipeline().await?;
             let mut client = self
                 .cluster_client(&pipeline)
                 .max_decoding_message_size(limits::STATUS_BYTES_MAX);
             let reply = client.status(pb::StatusRequest::default()).await;
-            let reply = reply.map_err(|status| self.lost(status.message().to_owned()))?;
+            let reply = reply.map_err(|status| match status.code() {
+                Code::Unauthenticated => self.refused(&pipeline, status.message().to_owned()),
+                _ => self.lost(status.message().to_owned()),
+            })?;
             wire::decode_status(reply.into_inner()).map_err(|error| self.lost(error.to_string()))
         };
         tokio::select! {
@@ -130,8 +132,8 @@ impl Connection {
         ClusterServiceClient::with_origin(pipeline.channel().clone(), self.origin.clone())
     }
 
-    /// The open stream; opens one if there is none. The error is a text for users.
-    pub(super) async fn pipeline(&self) -> Result<Arc<Pipeline>, String> {
+    /// The open stream; opens one if there is none.
+    pub(super) async fn pipeline(&self) -> Result<Arc<Pipeline>, CallError> {
         if let Some(live) = self.live() {
             return Ok(live);
         }
@@ -142,7 +144,7 @@ impl Connection {
         if let Some(failed) = &*failed
             && self.clock.now() < failed.at + RECONNECT_PAUSE
         {
-            return Err(failed.reason.clone());
+            return Err(failed.error.clone());
         }
         // Boxed, because it is large and rarely needed, and each request would contain it otherwise.
         match Box::pin(self.open()).await {
@@ -151,13 +153,13 @@ impl Connection {
                 *self.live.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&pipeline));
                 Ok(pipeline)
             }
-            Err(reason) => {
+            Err(error) => {
                 let at = self.clock.now();
                 *failed = Some(Failed {
                     at,
-                    reason: reason.clone(),
+                    error: error.clone(),
                 });
-                Err(reason)
+                Err(error)
             }
         }
     }
@@ -174,30 +176,45 @@ impl Connection {
         self.live().map_or(0, |pipeline| pipeline.waiting())
     }
 
-    async fn open(&self) -> Result<Pipeline, String> {
-        tokio::select! {
+    /// The timeout is for the connection and the stream together: a suspended node accepts connections but sends
+    /// nothing.
+    async fn open(&self) -> Result<Pipeline, CallError> {
+        let timeout = limits::CONNECT_TIMEOUT * if self.credentials.tls.is_some() { 2 } else { 1 };
+        let failure = TlsFailure::default();
+        let pipeline = tokio::select! {
             biased;
-            pipeline = self.connect() => pipeline,
-            () = self.clock.sleep(CONNECT_TIMEOUT) => Err("it does not answer".to_owned()),
-        }
+            pipeline = self.connect(&failure) => pipeline,
+            () = self.clock.sleep(timeout) => Err(Status::unavailable("it does not answer")),
+        };
+        pipeline.map_err(|status| match (failure.get(), status.code()) {
+            (Some(reason), _) => unauthenticated(format!("TLS with the node has failed: {reason}")),
+            (None, Code::Unauthenticated) => unauthenticated(status.message().to_owned()),
+            (None, _) => self.unreachable(status.message().to_owned()),
+        })
     }
 
-    async fn connect(&self) -> Result<Pipeline, String> {
-        let channel = connect_channel(&self.endpoint)
+    async fn connect(&self, failure: &TlsFailure) -> Result<Pipeline, Status> {
+        let channel = channel::connect(&self.endpoint, &self.credentials, failure, configure)
             .await
-            .map_err(|error| innermost_text(&error))?;
+            .map_err(Status::unavailable)?;
         let (writer, requests) = mpsc::channel(limits::PIPELINE_REQUESTS_MAX);
         let client = LockServiceClient::with_origin(channel.clone(), self.origin.clone());
         let mut client = client.max_decoding_message_size(limits::REPLY_BYTES_MAX);
         let calls = Arc::new(Calls::default());
         let outgoing = Outgoing::new(requests, Arc::clone(&calls), Arc::clone(&self.clock));
-        let replies = client.pipeline(outgoing).await;
-        let replies = replies.map_err(|status| status.message().to_owned())?.into_inner();
+        let replies = client.pipeline(outgoing).await?.into_inner();
         self.spawn.spawn(
             "client replies",
             Box::pin(Arc::clone(&calls).read(replies, Arc::clone(&self.listeners))),
         );
         Ok(Pipeline::new(channel, writer, calls))
+    }
+
+    /// Forgets a stream whose credentials the node does not accept any more. The files may have new ones.
+    fn refused(&self, pipeline: &Arc<Pipeline>, reason: String) -> CallError {
+        let mut live = self.live.lock().unwrap_or_else(PoisonError::into_inner);
+        live.take_if(|live| Arc::ptr_eq(live, pipeline));
+        unauthenticated(reason)
     }
 
     fn unreachable(&self, reason: String) -> CallError {
@@ -216,24 +233,15 @@ impl Connection {
     }
 }
 
-async fn connect_channel(endpoint: &str) -> Result<Channel, tonic::transport::Error> {
-    Endpoint::from_shared(format!("http://{endpoint}"))?
-        .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
+fn unauthenticated(reason: String) -> CallError {
+    RequestError::from(Denied::Unauthenticated(reason)).into()
+}
+
+fn configure(endpoint: Endpoint) -> Endpoint {
+    endpoint
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .keep_alive_while_idle(true)
-        .connect()
-        .await
-}
-
-/// The text of the innermost cause: the outer errors only say "transport error" and the like.
-fn innermost_text(error: &dyn Error) -> String {
-    let mut deepest = error;
-    while let Some(source) = deepest.source() {
-        deepest = source;
-    }
-    deepest.to_string()
 }

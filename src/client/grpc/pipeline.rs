@@ -15,13 +15,13 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::Stream;
 use tonic::Streaming;
-use tonic::transport::Channel;
 
 use super::Listeners;
 use crate::client::CallOptions;
 use crate::clock::Clock;
 use crate::error::RequestError;
 use crate::lock::{Outcome, Request};
+use crate::security::channel::Channel;
 use crate::wire::{self, pb};
 
 /// The reply of the node, or a text if this client cannot decode it.

@@ -23,7 +23,11 @@ use pb::pipeline_reply::Result as PbResult;
 const LONG: Duration = Duration::from_secs(60);
 
 fn caller() -> Arc<GrpcCaller> {
-    Arc::new(GrpcCaller::new(Arc::new(SystemClock), Arc::new(TokioSpawn)))
+    Arc::new(GrpcCaller::new(
+        Arc::new(SystemClock),
+        Arc::new(TokioSpawn),
+        Default::default(),
+    ))
 }
 
 fn get(name: &str) -> Request {

@@ -53,25 +53,11 @@ impl LeaseId {
         u64::from_str_radix(id, 16).ok().map(Self)
     }
 
-    /// The name of its session in a partition.
-    fn session(self, partition: PartitionId) -> Resource {
-        Resource::new(&format!("{}{self}", sessions_prefix(partition))).expect("the name is short")
-    }
-
     /// The owner of its session in a partition. The owners differ, so that the limit of locks for one owner does not
     /// limit the sessions.
     fn session_owner(self, partition: PartitionId) -> Owner {
         Owner::new(format!("lease {self} in {partition}").as_bytes()).expect("the name is short")
     }
-
-    /// The owner of its locks in a partition.
-    fn lock_owner(self, partition: PartitionId) -> Owner {
-        Owner::new(self.session(partition).as_str().as_bytes()).expect("the name is short")
-    }
-}
-
-fn sessions_prefix(partition: PartitionId) -> String {
-    format!("{SESSION_PREFIX}{partition}/lease/")
 }
 
 /// A lease that has not ended.
@@ -123,7 +109,7 @@ impl Proxy {
     }
 
     fn home_request(&self, id: LeaseId, ttl_ms: u64) -> Result<Request, ClientError> {
-        let (session, acquisition) = (id.session(self.home(id)), self.client.new_acquisition());
+        let (session, acquisition) = (self.session(id, self.home(id)), self.client.new_acquisition());
         let wanted = Acquire::new(
             session,
             id.session_owner(self.home(id)),
@@ -148,7 +134,7 @@ impl Proxy {
             return Ok(None);
         };
         for other in links.ready {
-            let holder = self.client.holder(id.session(other.partition).as_str()).await?;
+            let holder = self.client.holder(self.session(id, other.partition).as_str()).await?;
             let holder = holder.filter(|holder| holder.fencing_token == other.token);
             lease.expires_in_ms = holder.map_or(0, |holder| holder.expires_in_ms.min(lease.expires_in_ms));
         }
@@ -158,7 +144,7 @@ impl Proxy {
     /// The lease as its home session describes it.
     async fn lease(&self, id: LeaseId) -> Result<Option<LeaseStatus>, ClientError> {
         let partition = self.home(id);
-        let holder = self.client.holder(id.session(partition).as_str()).await?;
+        let holder = self.client.holder(self.session(id, partition).as_str()).await?;
         Ok(holder.and_then(|holder| {
             let Home { ttl_ms, is_closing } = Home::decode(&holder.info)?;
             Some(LeaseStatus {
@@ -219,7 +205,7 @@ impl Proxy {
         if partition != self.home(id) && !self.open(id, partition).await? {
             return Ok(None);
         }
-        let (owner, acquisition) = (id.lock_owner(partition), self.client.new_acquisition());
+        let (owner, acquisition) = (self.lock_owner(id, partition), self.client.new_acquisition());
         // The lease of the session replaces the ttl.
         let wanted = Acquire::new(resource.clone(), owner.clone(), limits::TTL_MS_MAX, acquisition);
         let hold = HoldId::Acquisition(acquisition);
@@ -231,7 +217,10 @@ impl Proxy {
 
     /// Ends one hold of a lease, if it still exists.
     pub async fn unlock(&self, id: LeaseId, resource: Resource, token: FencingToken) -> Result<(), ClientError> {
-        let (owner, hold) = (id.lock_owner(resource.partition(self.partitions)), HoldId::Token(token));
+        let (owner, hold) = (
+            self.lock_owner(id, resource.partition(self.partitions)),
+            HoldId::Token(token),
+        );
         self.command(Command::Unlock { resource, owner, hold }).await.map(drop)
     }
 
@@ -243,7 +232,7 @@ impl Proxy {
         fencing_token: FencingToken,
         info: Info,
     ) -> Result<bool, ClientError> {
-        let owner = id.lock_owner(resource.partition(self.partitions));
+        let owner = self.lock_owner(id, resource.partition(self.partitions));
         let command = Command::SetInfo {
             resource,
             owner,
@@ -259,8 +248,13 @@ impl Proxy {
         for partition in (0..self.partitions).map(PartitionId) {
             let select =
                 |item: Listed| LeaseId::of_session(item.resource.as_str()).filter(|id| self.home(*id) == partition);
-            self.scan(partition, sessions_prefix(partition), select, (&mut leases, count_max))
-                .await?;
+            self.scan(
+                partition,
+                self.sessions_prefix(partition),
+                select,
+                (&mut leases, count_max),
+            )
+            .await?;
         }
         Ok(leases)
     }
@@ -275,9 +269,10 @@ impl Proxy {
         let (mut holds, mut sessions) = (Vec::new(), self.links(id, lease.home).await?.unwrap_or_default().ready);
         sessions.push(lease.home);
         for Session { partition, .. } in sessions {
-            let owner = id.lock_owner(partition);
+            let owner = self.lock_owner(id, partition);
             let select = |item: Listed| {
-                let is_own = item.holder.owner == owner && !item.resource.as_str().starts_with(SESSION_PREFIX);
+                let is_own = item.holder.owner.as_bytes() == owner.as_bytes()
+                    && !item.resource.as_str().starts_with(SESSION_PREFIX);
                 is_own.then_some((item.resource, item.holder.fencing_token))
             };
             self.scan(partition, String::new(), select, (&mut holds, count_max))
@@ -289,7 +284,7 @@ impl Proxy {
     /// Makes sure that the lease has a session with a ready link in `partition`. Returns false if the lease has ended.
     /// Concurrent calls send the same requests, so each of them can complete the work of another one.
     async fn open(&self, id: LeaseId, partition: PartitionId) -> Result<bool, ClientError> {
-        let link = Resource::new(&format!("{}/{partition}", id.session(self.home(id))))?;
+        let link = Resource::new(&format!("{}/{partition}", self.session(id, self.home(id))))?;
         if self.linked_token(&link).await?.is_some() {
             return Ok(true);
         }
@@ -303,7 +298,7 @@ impl Proxy {
         self.create(id, home, partition, expires_in_ms).await?;
         let wanted = Acquire::new(
             link.clone(),
-            id.lock_owner(home.partition),
+            self.lock_owner(id, home.partition),
             limits::TTL_MS_MAX,
             AcquisitionId::default(),
         );
@@ -340,7 +335,12 @@ impl Proxy {
         ttl_ms: u64,
     ) -> Result<Session, ClientError> {
         let (ttl_ms, acquisition) = (valid_ttl(ttl_ms), AcquisitionId(home.token.0));
-        let wanted = Acquire::new(id.session(partition), id.session_owner(partition), ttl_ms, acquisition);
+        let wanted = Acquire::new(
+            self.session(id, partition),
+            id.session_owner(partition),
+            ttl_ms,
+            acquisition,
+        );
         match granted(&self.command(Command::Lock(wanted)).await?)? {
             Some((token, _)) => Ok(Session { partition, token }),
             None => Err(ClientError::NotNow(format!(
@@ -359,7 +359,7 @@ impl Proxy {
             let partition = PartitionId(link.resource.as_str().rsplit_once('/')?.1.parse().ok()?);
             Some((partition, decode_link(&link.holder.info)))
         };
-        let prefix = format!("{}/", id.session(home.partition));
+        let prefix = format!("{}/", self.session(id, home.partition));
         self.scan(home.partition, prefix, select, (&mut found, self.partitions as usize))
             .await?;
         for (partition, token) in found {
@@ -378,7 +378,7 @@ impl Proxy {
     /// Returns false if the session has ended.
     async fn renew(&self, id: LeaseId, session: Session, ttl_ms: u64) -> Result<bool, ClientError> {
         let extend = Command::Extend {
-            resource: id.session(session.partition),
+            resource: self.session(id, session.partition),
             owner: id.session_owner(session.partition),
             ttl_ms: valid_ttl(ttl_ms),
             hold: HoldId::Token(session.token),
@@ -391,7 +391,7 @@ impl Proxy {
     async fn close_all(&self, id: LeaseId, &LeaseStatus { ttl_ms, home, .. }: &LeaseStatus) -> Result<(), ClientError> {
         if self.partitions > 1 {
             let mark = Command::SetInfo {
-                resource: id.session(home.partition),
+                resource: self.session(id, home.partition),
                 owner: id.session_owner(home.partition),
                 fencing_token: home.token,
                 info: Home {
@@ -415,7 +415,7 @@ impl Proxy {
     }
 
     async fn close(&self, id: LeaseId, partition: PartitionId, hold: HoldId) -> Result<(), ClientError> {
-        let (resource, owner) = (id.session(partition), id.session_owner(partition));
+        let (resource, owner) = (self.session(id, partition), id.session_owner(partition));
         self.command(Command::Unlock { resource, owner, hold }).await.map(drop)
     }
 
@@ -442,6 +442,20 @@ impl Proxy {
 
     async fn command(&self, command: Command) -> Result<Outcome, ClientError> {
         self.client.request(Request::Command(command)).await
+    }
+
+    /// The name of the session of a lease in a partition.
+    fn session(&self, id: LeaseId, partition: PartitionId) -> Resource {
+        Resource::new(&format!("{}{id}", self.sessions_prefix(partition))).expect("the name is short")
+    }
+
+    /// The owner of its locks in a partition.
+    fn lock_owner(&self, id: LeaseId, partition: PartitionId) -> Owner {
+        Owner::new(self.session(id, partition).as_str().as_bytes()).expect("the name is short")
+    }
+
+    fn sessions_prefix(&self, partition: PartitionId) -> String {
+        self.identity.sessions_prefix(partition) + "lease/"
     }
 
     fn home(&self, id: LeaseId) -> PartitionId {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 use super::Client;
-use crate::limits;
+use crate::types::Identity;
 pub use leases::{LeaseId, LeaseStatus};
 pub use observe::{Holders, Observed};
 
@@ -22,18 +22,20 @@ pub use observe::{Holders, Observed};
 pub struct Proxy {
     client: Client,
     partitions: u32,
+    /// The leases of each identity are its private sessions.
+    identity: Identity,
     /// One permit for each place in a line.
     places: Arc<Semaphore>,
 }
 
 impl Proxy {
-    /// A proxy for a cluster with this number of partitions.
+    /// A proxy for `identity`, in a cluster with this number of partitions. All proxies of a node share `places`.
     #[must_use]
-    pub fn new(client: Client, partitions: u32) -> Self {
-        let places = Arc::new(Semaphore::new(limits::PLACES_KEPT_MAX));
+    pub const fn new(client: Client, partitions: u32, identity: Identity, places: Arc<Semaphore>) -> Self {
         Self {
             client,
             partitions,
+            identity,
             places,
         }
     }

@@ -5,7 +5,7 @@ use crate::lock::command::HoldId;
 use crate::lock::event::EventKind;
 use crate::lock::holds::{Hold, Slot};
 use crate::lock::outcome::Outcome;
-use crate::types::{FencingToken, Info, LogTime, Owner, Resource};
+use crate::types::{FencingToken, Identity, Info, LogTime, Owner, Resource};
 
 impl Table {
     /// Only a final extend shortens a lease: it sets the lease to exactly `ttl_ms` from now. So a delayed request with
@@ -46,12 +46,13 @@ impl Table {
         }
     }
 
-    pub(super) fn keep_alive(&mut self, holds: &[(Resource, FencingToken)], ttl_ms: u64) -> Outcome {
+    pub(super) fn keep_alive(&mut self, holds: &[(Resource, FencingToken)], ttl_ms: u64, by: &Identity) -> Outcome {
         let lease_end = self.now.after(ttl_ms);
         let (mut lost, mut wanted) = (Vec::new(), Vec::new());
         for (place, (resource, fencing_token)) in holds.iter().enumerate() {
             let mut all = self.holds.of(resource.as_str()).iter();
             let hold = all.find(|hold| hold.fencing_token == *fencing_token && !hold.is_lost);
+            let hold = hold.filter(|hold| hold.owner.identity() == by.as_str());
             let Some(hold) = hold.filter(|hold| hold.owner.session().is_none()) else {
                 lost.push(place);
                 continue;

@@ -102,6 +102,7 @@ impl Table {
             add(resource.as_str().as_bytes());
             add(&hold.slot.to_le_bytes());
             add(hold.owner.as_bytes());
+            add(hold.owner.identity().as_bytes());
             add(hold.info.as_str().as_bytes());
             let times = [hold.since.0, hold.lease_end.0];
             let ids = [hold.acquisition.0, hold.fencing_token.0, hold.permits.0.into()];
@@ -120,6 +121,7 @@ impl Table {
             add(&turn.0.to_le_bytes());
             add(waiter.resource.as_str().as_bytes());
             add(waiter.owner.as_bytes());
+            add(waiter.owner.identity().as_bytes());
             add(waiter.info.as_str().as_bytes());
             let numbers = [
                 waiter.acquisition.0,

@@ -8,6 +8,7 @@
 //! - All of them end with the session, in the same call.
 //! - A session has at most one hold or one waiter for each lock.
 //! - A session cannot own another session.
+//! - Only the identity that has opened a session takes locks for it.
 
 use super::Table;
 use crate::lock::command::{Acquire, HoldId};
@@ -38,9 +39,10 @@ impl Table {
     pub(super) fn join_session(&mut self, session: &str, wanted: &Acquire) -> Option<Acquire> {
         let is_session =
             |hold: &&Hold| !hold.is_lost && hold.permits == Permits::EXCLUSIVE && hold.owner.session().is_none();
-        let lease_end = self.holds.of(session).iter().find(is_session)?.lease_end;
+        let opened = self.holds.of(session).iter().find(is_session)?;
+        let (lease_end, is_foreign) = (opened.lease_end, opened.owner.identity() != wanted.owner.identity());
         let (resource, owner, mut acquisition) = (&wanted.resource, &wanted.owner, wanted.acquisition);
-        if resource.as_str() == session {
+        if is_foreign || resource.as_str() == session {
             return None;
         }
         let mut holds = self.holds.of(resource.as_str()).iter();

@@ -1,5 +1,6 @@
 //! Tests of the lock table on random histories. `tests/lock` has the scripts with single cases.
 
+mod identities;
 mod model;
 mod referee;
 mod sessions;

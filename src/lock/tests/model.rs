@@ -76,7 +76,7 @@ impl Model {
             Command::Leave { .. } | Command::SetInfo { .. } => {
                 unreachable!("only the histories with sessions have these")
             }
-            Command::KeepAlive { holds, ttl_ms } => {
+            Command::KeepAlive { holds, ttl_ms, .. } => {
                 let (mut lost, mut wanted) = (Vec::new(), Vec::new());
                 for (place, (name, token)) in holds.iter().enumerate() {
                     let waiters = self.line(name).count() as u64;

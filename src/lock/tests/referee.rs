@@ -78,7 +78,7 @@ impl Referee {
                 held.delay_wanted *= u64::from(!is_final);
                 held.delay = held.delay_wanted;
             }
-            (Command::KeepAlive { holds, ttl_ms }, Outcome::KeptAlive { lost, .. }) => {
+            (Command::KeepAlive { holds, ttl_ms, .. }, Outcome::KeptAlive { lost, .. }) => {
                 let kept = holds.iter().enumerate().filter(|(place, _)| !lost.contains(place));
                 for (_, hold) in kept {
                     let Some(held) = self.reported.get_mut(hold).filter(|held| now < held.end) else {

@@ -9,7 +9,7 @@ use super::steps::command;
 use super::{Acquire, Command, Outcome, Query, Table};
 use crate::lock::{ListRange, Listed};
 use crate::machine::Ticket;
-use crate::types::{FencingToken, LogTime, Owner, PartitionId, Resource};
+use crate::types::{FencingToken, Identity, LogTime, Owner, PartitionId, Resource};
 
 /// Makes sessions of the locks `a` and `b`, which are then also the owners `y` and `z`.
 fn with_sessions(mut command: Command, choice: u64) -> Command {
@@ -32,6 +32,7 @@ fn with_sessions(mut command: Command, choice: u64) -> Command {
             resource: Resource::new(&rename(resource.as_str())).unwrap(),
             fencing_token: FencingToken(choice),
             skips_delay,
+            by: Identity::default(),
         },
         Command::Lock(wanted) if choice == 0 => wanted.leave(),
         Command::Lock(wanted) if choice == 1 => Command::SetInfo {

@@ -5,7 +5,7 @@
 use proptest::prelude::*;
 
 use super::{Acquire, Command, HoldId};
-use crate::types::{AcquisitionId, FencingToken, Info, Owner, Permits, Resource};
+use crate::types::{AcquisitionId, FencingToken, Identity, Info, Owner, Permits, Resource};
 
 #[derive(Clone, Debug)]
 pub(super) enum Step {
@@ -43,11 +43,13 @@ pub(super) fn command() -> impl Strategy<Value = Command> {
                     .map(|(resource, more)| (resource, FencingToken(acquisition.0 + ttl_ms / 3 + more)))
                     .into(),
                 ttl_ms,
+                by: Identity::default(),
             },
             3 => Command::ForceRelease {
                 resource,
                 fencing_token: FencingToken(ttl_ms),
                 skips_delay: acquisition.0 == 0,
+                by: Identity::default(),
             },
             _ => Command::Lock(Acquire {
                 permits,

@@ -4,10 +4,12 @@
 //! checked. It replies only to end a stream, with the reason.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codec::Streaming;
@@ -15,7 +17,7 @@ use tonic::codegen::Service;
 use tonic::server::ClientStreamingService;
 use tonic::{Code, Request, Response, Status};
 
-use super::{FRAMES_PATH, Forwarded, RawCodec, describe};
+use super::{Ending, GrpcNetwork, PeerProtocol, RawCodec, describe, rest};
 use crate::clock::BoxFuture;
 use crate::env::{FrameHandler, Refusal};
 use crate::limits;
@@ -54,25 +56,38 @@ pub(super) struct FrameService {
 #[derive(Clone)]
 pub(super) struct PeerService {
     pub frames: FrameService,
-    pub forwarded: Forwarded,
+    pub network: GrpcNetwork,
 }
 
 impl PeerService {
     async fn answer(self, mut request: http::Request<Body>) -> http::Response<Body> {
-        if request.uri().path() == FRAMES_PATH {
-            let mut grpc = tonic::server::Grpc::new(RawCodec).max_decoding_message_size(limits::FRAME_BYTES_MAX);
-            return grpc.client_streaming(self.frames, request).await;
+        let connection = ConnectionState::of(request.extensions());
+        if let Some(authenticator) = &self.network.security.authenticator
+            && let Err(denied) = authenticator.peer(&connection.evidence(request.headers()))
+        {
+            return Status::unauthenticated(denied.to_string()).into_http();
+        }
+        match PeerProtocol::ALL
+            .into_iter()
+            .find(|protocol| protocol.path() == request.uri().path())
+        {
+            Some(PeerProtocol::Grpc) => {
+                let mut grpc = tonic::server::Grpc::new(RawCodec).max_decoding_message_size(limits::FRAME_BYTES_MAX);
+                return grpc.client_streaming(self.frames, request).await;
+            }
+            Some(PeerProtocol::Rest) => {
+                return rest::reply(self.frames.receive(rest::frames(request.into_body()), connection).await);
+            }
+            None => {}
         }
         let path = request.uri().path().strip_prefix(FORWARDED_PATH).map(str::parse);
         let Some(Ok(path)) = path else {
             return Status::unimplemented("this port is only for other kapu nodes").into_http();
         };
-        let Some(forwarded) = self.forwarded.get().map(Arc::clone) else {
+        let Some(forwarded) = self.network.forwarded.get().map(Arc::clone) else {
             return Status::unavailable("this node does not serve clients yet").into_http();
         };
-        if let Some(connection) = request.extensions().get::<ConnectionState>() {
-            connection.introduce();
-        }
+        connection.introduce();
         *request.uri_mut() = path;
         forwarded.answer(request).await
     }
@@ -98,35 +113,40 @@ impl ClientStreamingService<Bytes> for FrameService {
     type Future = BoxFuture<'static, Result<Response<Bytes>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<Bytes>>) -> Self::Future {
-        let mut service = self.clone();
-        let connection = request
-            .extensions()
-            .get::<ConnectionState>()
-            .cloned()
-            .unwrap_or_default();
-        let mut frames = request.into_inner();
+        let (service, connection) = (self.clone(), ConnectionState::of(request.extensions()));
+        let frames = request.into_inner().map_err(|status| describe(&status));
         Box::pin(async move {
-            let mut stream = Stream {
-                handler: Arc::clone(&service.handler),
-                first: None,
-            };
-            loop {
-                let frame = tokio::select! {
-                    biased;
-                    _ = service.stopped.changed() => return Ok(Response::new(Bytes::new())),
-                    frame = frames.message() => frame,
-                };
-                match frame
-                    .inspect_err(|status| tracing::debug!(reason = describe(status), "a stream of frames failed"))?
-                {
-                    Some(frame) => {
-                        stream.first.get_or_insert_with(|| frame.clone());
-                        service.handler.receive(frame).map_err(|refusal| status_of(&refusal))?;
-                        connection.introduce();
-                    }
-                    None => return Ok(Response::new(Bytes::new())),
-                }
+            match service.receive(frames, connection).await {
+                Ending::Stopped => Ok(Response::new(Bytes::new())),
+                Ending::Refused(refusal) => Err(status_of(&refusal)),
+                Ending::Broken(reason) => Err(Status::invalid_argument(reason)),
             }
         })
+    }
+}
+
+impl FrameService {
+    async fn receive(
+        mut self,
+        frames: impl futures_util::Stream<Item = Result<Bytes, String>>,
+        connection: ConnectionState,
+    ) -> Ending {
+        let mut frames = pin!(frames.take_until(self.stopped.changed()));
+        let mut stream = Stream {
+            handler: self.handler,
+            first: None,
+        };
+        while let Some(frame) = frames.next().await {
+            let frame = match frame.inspect_err(|reason| tracing::debug!(reason, "a stream of frames failed")) {
+                Ok(frame) => frame,
+                Err(reason) => return Ending::Broken(reason),
+            };
+            stream.first.get_or_insert_with(|| frame.clone());
+            if let Err(refusal) = stream.handler.receive(frame) {
+                return Ending::Refused(refusal);
+            }
+            connection.introduce();
+        }
+        Ending::Stopped
     }
 }

@@ -57,7 +57,7 @@ async fn listen_on(address: &str) -> Listening {
     let serving = serve(
         listener,
         Arc::new(Recorder(recorder)),
-        Forwarded::default(),
+        GrpcNetwork::default(),
         Box::pin(stopped),
     );
     let task = async move {
@@ -201,7 +201,9 @@ async fn garbage_and_half_connections_do_not_end_the_listener() {
 #[tokio::test]
 async fn a_peer_port_says_what_it_is_to_a_client() {
     let listening = listen().await;
-    let channel = connect(&listening.address).await.unwrap();
+    let channel = Endpoint::from_shared(format!("http://{}", listening.address))
+        .unwrap()
+        .connect_lazy();
     let mut client = crate::wire::pb::cluster_service_client::ClusterServiceClient::new(channel);
     let status = client
         .status(crate::wire::pb::StatusRequest::default())
@@ -214,5 +216,35 @@ async fn a_peer_port_says_what_it_is_to_a_client() {
 #[test]
 fn the_path_is_that_of_the_schema() {
     let service = crate::wire::pb::raft_service_server::SERVICE_NAME;
-    assert_eq!(FRAMES_PATH, format!("/{service}/Frames"));
+    assert_eq!(PeerProtocol::Grpc.path(), format!("/{service}/Frames"));
+}
+
+#[tokio::test]
+async fn frames_and_refusals_pass_through_json_unchanged() {
+    use crate::wire::json;
+    let mut listening = listen().await;
+    let network = GrpcNetwork::new(Security::default(), PeerProtocol::Rest);
+    let mut sink = network.dial(listening.address.clone()).await.unwrap();
+    let empty = String::from_utf8(json::encode_frame(Bytes::new()).to_vec()).unwrap();
+    // Each of these bytes takes three in JSON.
+    let payload = "%0A".repeat(limits::FRAME_BYTES_MAX - 100);
+    let message =
+        format!(r#""messages":[{{"partition":1,"term":2,"body":{{"snapshot_request":{{"after":"{payload}"}}}}}}]"#);
+    let largest = json::decode_frame(empty.replace(r#""messages":[]"#, &message).as_bytes()).unwrap();
+    assert!(largest.len() > payload.len() / 3);
+    for frame in [Bytes::new(), largest] {
+        sink.send(frame.clone()).await.unwrap();
+        assert!(listening.frames.recv().await.unwrap() == frame);
+    }
+    drop(listening.frames);
+    sink.send(Bytes::new()).await.unwrap();
+    let (address, refusal) = (listening.address, refusal());
+    assert_eq!(sink.ended().await, NetworkError::Refused { address, refusal });
+}
+
+#[tokio::test]
+async fn a_line_over_the_limit_ends_its_stream() {
+    let frames = rest::frames(Body::new(" ".repeat(limits::JSON_FRAME_BYTES_MAX + 1)));
+    let read: Vec<_> = futures_util::StreamExt::collect(frames).await;
+    assert_eq!(read, [Err("a line has more than 16777216 bytes".to_owned())]);
 }

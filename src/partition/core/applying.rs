@@ -41,7 +41,8 @@ impl Core {
             true => Outbox::discarding(),
             false => Outbox::default(),
         }
-        .with_events(batch.keeps_events);
+        .with_events(batch.keeps_events)
+        .with_time(batch.hlc.map_or(0, Hlc::millis));
         self.machine.advance(self.log_time, &mut out);
         if !batch.commands.is_empty() {
             self.commanded = self.log_time;

@@ -282,7 +282,11 @@ async fn watchers_at_their_limit_do_not_block_other_requests() {
     let (node, locks) = start_one_of(1, FencingToken(1)).await;
     locks.node().wait_for_leader(PartitionId(0)).await.unwrap();
     let (clock, spawn) = (Arc::new(SystemClock), Arc::new(crate::env::TokioSpawn));
-    let peers = Arc::new(crate::client::GrpcCaller::between_nodes(clock.clone(), spawn.clone()));
+    let peers = Arc::new(crate::client::GrpcCaller::between_nodes(
+        clock.clone(),
+        spawn.clone(),
+        Default::default(),
+    ));
     let forwarder = Forwarder::new(locks, peers, clock, spawn);
     let watch = Request::Watch(WatchRequest {
         partition: PartitionId(0),

@@ -8,7 +8,7 @@ use crate::lock::{
     Acquire, Bookmark, Command, Event, EventKind, HoldId, Holder, ListRange, Listed, Outcome, Query, Request,
     WatchRequest, WatchedEvent,
 };
-use crate::types::*;
+use crate::types::{Identity, *};
 
 pub fn resource() -> impl Strategy<Value = Resource> {
     ".{1,80}".prop_map(|name| Resource::new(&name).unwrap())
@@ -69,11 +69,13 @@ pub fn command() -> impl Strategy<Value = Command> {
         4 => Command::KeepAlive {
             holds: vec![(resource.clone(), FencingToken(ttl_ms)), (resource, FencingToken(1))],
             ttl_ms,
+            by: Identity::default(),
         },
         3 => Command::ForceRelease {
             resource,
             fencing_token: FencingToken(ttl_ms),
             skips_delay: ttl_ms % 2 == 0,
+            by: Identity::default(),
         },
         _ => Command::Unlock { resource, owner, hold },
     })

@@ -31,6 +31,8 @@ fn fake(script: &str) -> (TempDir, Nodes) {
         nodes: 3,
         partitions: Some(5),
         log_engine: None,
+        certs: None,
+        peer_protocol: Default::default(),
         log_format: LogFormat::Text,
     };
     (directory, Nodes::new(plan))

@@ -1,0 +1,166 @@
+//! What all calls at one port share, and the authentication in front of all its routes.
+//!
+//! A handler reaches the node only through an [`Entrance`], and only [`Guarded`] creates one. So a new route cannot
+//! skip the check.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::task::{Context, Poll};
+
+use axum::response::IntoResponse as _;
+use futures_util::future::{Either, Ready, ready};
+use http::{Request, Response};
+use tokio::sync::{Semaphore, watch};
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::service::Routes;
+
+use super::forced::{Pipelines, PortKind};
+use super::sender::{Authenticated, Sender};
+use super::{Backend, Entrance, Options, grpc, health, rest};
+use crate::clock::BoxFuture;
+use crate::limits;
+use crate::network::ForwardedRequests;
+use crate::security::{Denied, Security};
+use crate::server::{ConnectionState, Reports};
+use crate::types::NodeId;
+
+/// The port for clients, or the part of the port for peers that serves forwarded requests.
+pub struct Port {
+    pub kind: PortKind,
+    pub backend: Arc<dyn Backend>,
+    pub pipelines: Arc<Pipelines>,
+    pub security: Security,
+    pub options: Options,
+    pub node: NodeId,
+    pub client_address: String,
+    pub partitions: u32,
+    /// Its sender is dropped when the node stops.
+    pub running: watch::Receiver<()>,
+    /// The number of proxies so far, for their seeds.
+    pub proxies: AtomicU64,
+    /// The places in lines that the proxies keep.
+    pub places: Arc<Semaphore>,
+    refusals: Reports,
+}
+
+impl Port {
+    pub fn for_clients(
+        backend: Arc<dyn Backend>,
+        security: Security,
+        options: Options,
+        running: watch::Receiver<()>,
+    ) -> Self {
+        let status = backend.status();
+        Self {
+            kind: PortKind::Clients,
+            node: status.node_id,
+            client_address: status.client_address,
+            partitions: backend.partitions(),
+            backend,
+            pipelines: Arc::default(),
+            security,
+            options,
+            running,
+            proxies: AtomicU64::default(),
+            places: Arc::new(Semaphore::new(limits::PLACES_KEPT_MAX)),
+            refusals: Reports::default(),
+        }
+    }
+
+    /// The other port of the same node. The network has authenticated the peers.
+    pub fn for_peers(&self, backend: Arc<dyn Backend>) -> Self {
+        Self {
+            kind: PortKind::Peers,
+            pipelines: Arc::clone(&self.pipelines),
+            ..Self::for_clients(
+                backend,
+                self.security.clone(),
+                self.options.clone(),
+                self.running.clone(),
+            )
+        }
+    }
+
+    pub const fn has_tls(&self) -> bool {
+        self.security.credentials.tls.is_some()
+    }
+
+    /// Serves `routes` to known senders only.
+    pub fn guard(self, routes: Routes) -> Guarded {
+        Guarded {
+            port: Arc::new(self),
+            routes: routes.prepare(),
+        }
+    }
+
+    fn authenticate(&self, request: &Request<Body>) -> Result<Sender, Denied> {
+        let authenticator = match (self.kind, &self.security.authenticator) {
+            (PortKind::Peers, _) => return Ok(Sender::Peer),
+            (PortKind::Clients, None) => return Ok(Sender::Anyone),
+            (PortKind::Clients, Some(authenticator)) => Arc::clone(authenticator),
+        };
+        let connection = ConnectionState::of(request.extensions());
+        if self.has_tls() && !connection.has_tls() {
+            let advice = "the node requires TLS; use https, or set KAPU_TLS_DIR to the folder with your certificates";
+            return Err(Denied::Unauthenticated(advice.to_owned()));
+        }
+        let client = Authenticated::new(authenticator, connection.evidence(request.headers()))?;
+        connection.introduce();
+        Ok(Sender::Known(client))
+    }
+
+    /// The reply to an unknown client. It is the same for all paths, except for open probes.
+    fn refuse(&self, request: &Request<Body>, denied: Denied) -> Response<Body> {
+        if self.options.open_probes
+            && let Some(status) = health::probe(request.uri().path(), &*self.backend)
+        {
+            return status.into_response().map(Body::new);
+        }
+        self.refusals.warn(format_args!("a client is refused: {denied}"));
+        match grpc::is_call(request.headers()) {
+            true => grpc::status_of_denied(&denied).into_http(),
+            false => rest::Problem::from(denied).into_response().map(Body::new),
+        }
+    }
+}
+
+/// The routes of a port, behind its authentication. The body of a refused call is not read.
+#[derive(Clone)]
+pub struct Guarded {
+    port: Arc<Port>,
+    routes: Routes,
+}
+
+impl Service<Request<Body>> for Guarded {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Either<<Routes as Service<Request<Body>>>::Future, Ready<Result<Self::Response, Infallible>>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        match self.port.authenticate(&request) {
+            Ok(sender) => {
+                request
+                    .extensions_mut()
+                    .insert(Entrance::new(Arc::clone(&self.port), sender));
+                Either::Left(self.routes.call(request))
+            }
+            Err(denied) => Either::Right(ready(Ok(self.port.refuse(&request, denied)))),
+        }
+    }
+}
+
+impl ForwardedRequests for Guarded {
+    fn answer(&self, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        let call = self.clone().call(request);
+        Box::pin(async move {
+            let Ok(response) = call.await;
+            response
+        })
+    }
+}

@@ -1,0 +1,108 @@
+//! The file of `--audit-log`.
+//!
+//! It is opened for each write, so a rotation only has to rename it. If it cannot be written, the node continues to
+//! grant locks, and a later line has the number of the lost ones.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::lines::Lines;
+use crate::clock::{Clock as _, SystemClock, millis};
+use crate::{audit, limits};
+
+static LINES: OnceLock<Arc<Lines>> = OnceLock::new();
+
+/// Checks that the file can be written, and returns its writer.
+pub fn start(path: &Path) -> Result<Arc<Lines>, Failure> {
+    open(path).map_err(|error| {
+        Failure::new(
+            Exit::Usage,
+            format_args!("cannot open the audit log {}: {error}", path.display()),
+        )
+    })?;
+    let mut file = AuditFile {
+        path: path.to_owned(),
+        lost: 0,
+    };
+    let start = || {
+        Lines::start("audit", limits::AUDIT_BYTES_MAX, move |lines, dropped| {
+            file.write(lines, dropped)
+        })
+    };
+    Ok(Arc::clone(LINES.get_or_init(start)))
+}
+
+/// Call this at the end of the program.
+pub fn flush() {
+    LINES.get().inspect(|lines| lines.flush());
+}
+
+#[expect(clippy::disallowed_methods, reason = "the file is not in the data directory")]
+fn open(path: &Path) -> io::Result<File> {
+    OpenOptions::new().create(true).append(true).mode(0o640).open(path)
+}
+
+struct AuditFile {
+    path: PathBuf,
+    /// The lost lines that the file does not mention yet.
+    lost: u64,
+}
+
+impl AuditFile {
+    fn write(&mut self, lines: &[u8], dropped: u64) {
+        let (lost, time) = (self.lost + dropped, audit::time(millis(SystemClock.wall())));
+        let gap = (lost > 0).then(|| format!("{{\"time\":\"{time}\",\"event\":\"lost\",\"lines\":{lost}}}\n"));
+        if dropped > 0 {
+            tracing::error!(
+                "the audit log has lost {dropped} lines, because {} is too slow",
+                self.path.display()
+            );
+        }
+        self.lost = match self.append(&[lines, gap.unwrap_or_default().as_bytes()].concat()) {
+            Ok(()) => 0,
+            Err(error) => {
+                if self.lost == 0 {
+                    tracing::error!(
+                        "the audit log loses lines: cannot write {}: {error}",
+                        self.path.display()
+                    );
+                }
+                lost + lines.iter().filter(|byte| **byte == b'\n').count() as u64
+            }
+        };
+    }
+
+    /// Leaves no half line behind if the disk is full.
+    fn append(&self, lines: &[u8]) -> io::Result<()> {
+        let mut file = open(&self.path)?;
+        let length = file.metadata()?.len();
+        file.write_all(lines).inspect_err(|_| drop(file.set_len(length)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_lines_are_counted_once() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut file = AuditFile {
+            path: "/dev/full".into(),
+            lost: 0,
+        };
+        file.write(b"1\n2\n", 3);
+        file.path = folder.path().join("audit");
+        file.write(b"6\n", 0);
+        file.write(b"7\n", 0);
+        let text = std::fs::read_to_string(&file.path).unwrap();
+        assert!(
+            text.starts_with("6\n{") && text.ends_with("\"lines\":5}\n7\n"),
+            "{text}"
+        );
+    }
+}

@@ -1,0 +1,210 @@
+//! A small certificate authority in a folder, with keys of ECDSA P-256.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, date_time_ymd,
+};
+use rustls::pki_types::ServerName;
+use serde::{Deserialize, Serialize};
+
+use super::files::{at, replace};
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::seams::random_bytes;
+use crate::clock::{Clock as _, SystemClock, millis};
+use crate::security::{FileError, Identity, Tls, read_file};
+
+const KEY: &str = "ca.key";
+/// The list of all certificates, from which the list of the revoked ones is made.
+const RECORDS: &str = "ca.json";
+const CA_VALID: Duration = Duration::from_hours(20 * 365 * 24);
+/// A certificate begins that much earlier, for machines whose clocks are behind.
+const BACKDATED: Duration = Duration::from_hours(1);
+
+#[derive(Serialize, Deserialize)]
+struct Record {
+    name: String,
+    is_node: bool,
+    serial: String,
+    /// Seconds since the Unix epoch.
+    revoked_at: Option<u64>,
+}
+
+pub struct Authority {
+    folder: PathBuf,
+    issuer: Issuer<'static, KeyPair>,
+    /// Other commands wait until this one has changed the records.
+    _lock: File,
+}
+
+impl From<rcgen::Error> for Failure {
+    fn from(error: rcgen::Error) -> Self {
+        Self::new(Exit::No, format_args!("cannot create the certificate: {error}"))
+    }
+}
+
+impl Authority {
+    pub fn create(folder: &Path) -> Result<Self, Failure> {
+        // During a change of the CA, nodes find the right revocation list by this name.
+        let mut params = params_of(&format!("kapu CA {}", hex::encode(random_bytes::<6>()?)), &[], CA_VALID)?;
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let key = KeyPair::generate()?;
+        replace(&folder.join(KEY), &key.serialize_pem())?;
+        replace(&folder.join(Tls::CA), &params.self_signed(&key)?.pem())?;
+        let authority = Self::open(folder)?;
+        authority.save(&[])?;
+        authority.publish_revoked(&[])?;
+        Ok(authority)
+    }
+
+    pub fn open(folder: &Path) -> Result<Self, FileError> {
+        let (key_path, ca_path) = (folder.join(KEY), folder.join(Tls::CA));
+        #[expect(clippy::disallowed_methods, reason = "the file is not in a data directory")]
+        let lock = File::open(&key_path)
+            .map_err(|error| FileError::new(&key_path, format!("{error}; give the folder of `kapu certs init`")))?;
+        lock.lock().map_err(at(&key_path))?;
+        let key =
+            KeyPair::from_pem(&read_file(&key_path)?).map_err(|_| FileError::new(&key_path, "it is not a key"))?;
+        let issuer = Issuer::from_ca_cert_pem(&read_file(&ca_path)?, key).map_err(at(&ca_path))?;
+        Ok(Self {
+            folder: folder.to_owned(),
+            issuer,
+            _lock: lock,
+        })
+    }
+
+    /// Writes a new key and its certificate, and returns their folder. Only nodes have `hosts`.
+    pub fn issue(&self, name: &str, hosts: &[String], valid: Duration) -> Result<PathBuf, Failure> {
+        let (folder, is_node, mut records) = (self.folder.join(name), !hosts.is_empty(), self.records()?);
+        if Identity::new(name).is_err() || !name.starts_with(char::is_alphanumeric) || folder.is_file() {
+            return Err(invalid(format!(
+                "{name:?} cannot be used as a name; give up to 64 letters, digits and hyphens"
+            )));
+        }
+        if records
+            .iter()
+            .any(|record| record.name == name && record.is_node != is_node)
+        {
+            return Err(invalid(format!(
+                "{name} is the name of a {}; choose another one",
+                if is_node { "client" } else { "node" }
+            )));
+        }
+        let (mut params, key, serial) = (
+            params_of(name, hosts, valid)?,
+            KeyPair::generate()?,
+            random_bytes::<16>()?,
+        );
+        params.serial_number = Some(serial.to_vec().into());
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        params
+            .extended_key_usages
+            .extend(is_node.then_some(ExtendedKeyUsagePurpose::ServerAuth));
+        let certificate = params.signed_by(&key, &self.issuer)?;
+        records.push(Record {
+            name: name.to_owned(),
+            is_node,
+            serial: hex::encode(serial),
+            revoked_at: None,
+        });
+        self.save(&records)?;
+        for shared in [Tls::CA, Tls::REVOKED] {
+            replace(&folder.join(shared), &read_file(&self.folder.join(shared))?)?;
+        }
+        replace(&folder.join(Tls::KEY), &key.serialize_pem())?;
+        replace(&folder.join(Tls::CERTIFICATE), &certificate.pem())?;
+        Ok(folder)
+    }
+
+    pub fn revoke(&self, name: &str) -> Result<(), Failure> {
+        let mut records = self.records()?;
+        if !records.iter().any(|record| record.name == name) {
+            return Err(invalid(format!(
+                "{name} has no certificate; {} has all names",
+                self.folder.join(RECORDS).display()
+            )));
+        }
+        for record in records.iter_mut().filter(|record| record.name == name) {
+            record.revoked_at.get_or_insert(SystemClock.wall().as_secs());
+        }
+        self.save(&records)?;
+        self.publish_revoked(&records)
+    }
+
+    /// Also writes the list to the folders of all certificates, so that a later copy of one has no old list.
+    fn publish_revoked(&self, records: &[Record]) -> Result<(), Failure> {
+        let (epoch, now, mut revoked_certs) = (date_time_ymd(1970, 1, 1), SystemClock.wall(), Vec::new());
+        for record in records {
+            let Some(seconds) = record.revoked_at else { continue };
+            revoked_certs.push(RevokedCertParams {
+                serial_number: hex::decode(&record.serial)
+                    .map_err(at(&self.folder.join(RECORDS)))?
+                    .into(),
+                revocation_time: epoch + Duration::from_secs(seconds).min(now),
+                reason_code: None,
+                invalidity_date: None,
+            });
+        }
+        let params = CertificateRevocationListParams {
+            this_update: epoch + now - BACKDATED,
+            next_update: epoch + now + CA_VALID,
+            crl_number: millis(now).into(),
+            issuing_distribution_point: None,
+            revoked_certs,
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        let list = params.signed_by(&self.issuer)?.pem()?;
+        let folders = records
+            .iter()
+            .map(|record| self.folder.join(&record.name))
+            .filter(|folder| folder.is_dir());
+        for folder in [self.folder.clone()].into_iter().chain(folders) {
+            replace(&folder.join(Tls::REVOKED), &list)?;
+        }
+        Ok(())
+    }
+
+    fn records(&self) -> Result<Vec<Record>, FileError> {
+        let path = self.folder.join(RECORDS);
+        serde_json::from_str(&std::fs::read_to_string(&path).map_err(at(&path))?).map_err(at(&path))
+    }
+
+    fn save(&self, records: &[Record]) -> Result<(), FileError> {
+        replace(
+            &self.folder.join(RECORDS),
+            &serde_json::to_string_pretty(records).expect("records are JSON"),
+        )
+    }
+}
+
+fn params_of(name: &str, hosts: &[String], valid: Duration) -> Result<CertificateParams, Failure> {
+    if let Some(host) = hosts.iter().find(|host| ServerName::try_from(host.as_str()).is_err()) {
+        return Err(invalid(format!(
+            "{host:?} is not a host name or an IP address; give it without a port"
+        )));
+    }
+    if valid.is_zero() || valid > CA_VALID {
+        return Err(invalid(format!(
+            "--valid is {}; give 1s to 7300d",
+            humantime::format_duration(valid)
+        )));
+    }
+    let (mut params, now) = (
+        CertificateParams::new(hosts)?,
+        date_time_ymd(1970, 1, 1) + SystemClock.wall(),
+    );
+    params.distinguished_name.push(DnType::CommonName, name);
+    (params.not_before, params.not_after) = (now - BACKDATED, now + valid);
+    Ok(params)
+}
+
+fn invalid(message: String) -> Failure {
+    Failure::new(Exit::Usage, message)
+}

@@ -1,0 +1,154 @@
+//! `kapu certs` and `kapu token`: create the secrets of a cluster.
+
+mod authority;
+mod files;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Subcommand;
+
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::{note, print};
+use crate::cli::seams::random_bytes;
+use crate::security::{ADMIN, TOKEN_PREFIX, Token, hash_token};
+use authority::Authority;
+
+/// The name of the access file that `init` writes.
+pub const ACCESS_FILE: &str = "access.toml";
+const ACCESS: &str = r#"# For `kapu serve --access`; the same on all nodes. A change needs no restart.
+# One table for each identity: the common name of its certificate, or any name for tokens.
+# see, use and force are lists of prefixes of lock names; "" means all locks.
+
+[admin]
+use = [""]
+force = [""]
+admin = true
+
+# [billing]
+# use = ["billing/"]
+# see = ["orders/"]
+# tokens = ["sha256:..."]   # from `kapu token`
+"#;
+
+/// The subcommands of `kapu certs`.
+#[derive(Debug, Subcommand)]
+pub enum CertsCommand {
+    /// Create a CA, the certificates node-1, node-2, .. and admin, and an access file
+    Init {
+        /// A new folder
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+        /// The host name or IP address of each node
+        #[arg(long, required = true, value_name = "HOST,..", value_delimiter = ',')]
+        nodes: Vec<String>,
+        /// How long the certificates are valid
+        #[arg(long, default_value = "365d", value_name = "TIME", value_parser = humantime::parse_duration)]
+        valid: Duration,
+    },
+    /// Create or renew the certificate of a node, in DIR/NAME
+    Node {
+        /// What to create.
+        #[command(flatten)]
+        subject: Subject,
+        /// The host names and IP addresses at which clients reach the node
+        #[arg(long, required = true, value_name = "HOST,..", value_delimiter = ',')]
+        hosts: Vec<String>,
+    },
+    /// Create or renew the certificate of the client with the identity NAME, in DIR/NAME
+    Client(Subject),
+    /// Revoke all certificates that NAME has got so far; this cannot be undone
+    Revoke {
+        /// The folder of `kapu certs init`
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+        /// The node or the client
+        name: String,
+    },
+}
+
+/// The arguments for one certificate.
+#[derive(Debug, clap::Args)]
+pub struct Subject {
+    /// The folder of `kapu certs init`
+    #[arg(value_name = "DIR")]
+    folder: PathBuf,
+    /// The common name of the certificate
+    name: String,
+    /// How long the certificate is valid
+    #[arg(long, default_value = "365d", value_name = "TIME", value_parser = humantime::parse_duration)]
+    valid: Duration,
+}
+
+/// Runs a subcommand. `node_name` is the DNS name that marks the certificates of nodes.
+///
+/// # Errors
+/// [`Failure`] if an argument is invalid, or if a file cannot be read or written.
+pub fn run(command: CertsCommand, node_name: &str) -> Result<Exit, Failure> {
+    let issue = |subject: &Subject, hosts: &[String]| {
+        let folder = Authority::open(&subject.folder)?.issue(&subject.name, hosts, subject.valid)?;
+        Ok::<_, Failure>(folder.display().to_string())
+    };
+    let advice = match command {
+        CertsCommand::Init { folder, nodes, valid } => {
+            init(&folder, &nodes, node_name, valid)?;
+            let folder = folder.display();
+            format!(
+                "Copy {folder}/node-N and {folder}/{ACCESS_FILE} to node N, for `kapu serve --tls-dir .. --access ..`.\n\
+                 Use the cluster with KAPU_TLS_DIR={folder}/{ADMIN}.\n\
+                 Keep {folder} secret, and not on the nodes: its ca.key can create any identity."
+            )
+        }
+        CertsCommand::Node { subject, mut hosts } => {
+            hosts.push(node_name.to_owned());
+            format!(
+                "Copy the files in {} to the --tls-dir of the node.",
+                issue(&subject, &hosts)?
+            )
+        }
+        CertsCommand::Client(subject) => format!(
+            "Give {} to the client as KAPU_TLS_DIR. The access file of each node needs a table [{:?}].",
+            issue(&subject, &[])?,
+            subject.name
+        ),
+        CertsCommand::Revoke { folder, name } => {
+            Authority::open(&folder)?.revoke(&name)?;
+            format!(
+                "Copy {}/ca.crl to the --tls-dir of each node. Until then, they still accept {name}.",
+                folder.display()
+            )
+        }
+    };
+    print(&format!("{advice}\n"))?;
+    Ok(Exit::Yes)
+}
+
+/// Creates `folder` with all files of a cluster, or not at all.
+///
+/// # Errors
+/// As [`run`].
+pub fn init(folder: &Path, hosts: &[String], node_name: &str, valid: Duration) -> Result<(), Failure> {
+    files::create_whole(folder, |folder| {
+        let authority = Authority::create(folder)?;
+        for (number, host) in (1..).zip(hosts) {
+            authority.issue(&format!("node-{number}"), &[host.clone(), node_name.to_owned()], valid)?;
+        }
+        authority.issue(ADMIN, &[], valid)?;
+        Ok(files::replace(&folder.join(ACCESS_FILE), ACCESS)?)
+    })
+}
+
+/// Writes a new token to a new file, and prints its line for the access file.
+///
+/// # Errors
+/// [`Failure`] if the file exists, or cannot be written.
+pub fn token(path: &Path) -> Result<Exit, Failure> {
+    let token = Token::new(&format!("{TOKEN_PREFIX}{}", hex::encode(random_bytes::<32>()?)));
+    files::create_secret(path, &format!("{}\n", token.secret()))?;
+    note(format_args!(
+        "give {} to the client as KAPU_TOKEN_FILE, and add the printed line to its table in the access file",
+        path.display()
+    ));
+    print(&format!("tokens = [{:?}]\n", hash_token(&token)))?;
+    Ok(Exit::Yes)
+}

@@ -1,0 +1,47 @@
+//! Reads the files with certificates, keys, tokens and permissions.
+
+use std::fmt::Display;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use crate::limits::SECURITY_FILE_BYTES_MAX;
+
+/// Why a file cannot be used. It never contains a secret from the file.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}: {reason}", path.display())]
+pub struct FileError {
+    path: PathBuf,
+    reason: String,
+}
+
+impl FileError {
+    pub(crate) fn new(path: &Path, reason: impl Display) -> Self {
+        let (path, reason) = (path.to_owned(), reason.to_string());
+        Self { path, reason }
+    }
+}
+
+/// Reads a text of at most [`SECURITY_FILE_BYTES_MAX`].
+pub fn read(path: &Path) -> Result<String, FileError> {
+    let mut text = String::new();
+    #[expect(clippy::disallowed_methods, reason = "the file is not in the data directory")]
+    let file = File::open(path);
+    match file.and_then(|file| file.take(SECURITY_FILE_BYTES_MAX as u64 + 1).read_to_string(&mut text)) {
+        Ok(..=SECURITY_FILE_BYTES_MAX) => Ok(text),
+        Ok(_) => Err(FileError::new(
+            path,
+            format!("it has more than {SECURITY_FILE_BYTES_MAX} bytes"),
+        )),
+        Err(error) => Err(FileError::new(path, format!("cannot read it: {error}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_file_without_end_is_refused() {
+        let error = super::read("/dev/zero".as_ref()).unwrap_err();
+        assert_eq!(error.to_string(), "/dev/zero: it has more than 4194304 bytes");
+    }
+}

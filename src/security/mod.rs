@@ -1,0 +1,36 @@
+//! TLS, identities and permissions.
+//!
+//! A client or a node proves who it is with its [`Credentials`]. The node that it connects to verifies the certificate,
+//! and passes it with the token to its `Authenticator`. That returns the `Access` of the client: its identity and its
+//! permissions. SECURITY.md describes this for operators.
+//!
+//! All nodes trust each other completely, as Raft requires. Nothing here is replicated: each node reads its own files.
+
+#[cfg(feature = "node")]
+mod access;
+#[cfg(feature = "api")]
+mod access_list;
+#[cfg(feature = "node")]
+mod authenticator;
+mod certificate;
+pub(crate) mod channel;
+mod credentials;
+mod file;
+mod stream;
+mod tls;
+
+pub use crate::error::Denied;
+pub use crate::types::Identity;
+#[cfg(feature = "node")]
+pub use access::{Access, Permission};
+#[cfg(feature = "api")]
+pub use access_list::{ADMIN, AccessList, TOKEN_PREFIX, hash_token};
+#[cfg(feature = "node")]
+pub use authenticator::{Authenticator, Evidence, Security};
+pub use certificate::Certificate;
+pub use credentials::{Credentials, Token};
+pub use file::FileError;
+#[cfg(feature = "cli")]
+pub(crate) use file::read as read_file;
+pub(crate) use stream::{Stream, TlsFailure};
+pub use tls::{NODE_NAME_DEFAULT, Tls};

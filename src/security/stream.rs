@@ -1,0 +1,185 @@
+//! A TCP connection, with or without TLS.
+//!
+//! Connections last for months. So the certificate of the other side is verified again after each reload.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, ready};
+
+use hyper_util::client::legacy::connect::HttpConnector;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsConnector, TlsStream};
+use tower::ServiceExt as _;
+
+use super::tls::{Tls, explain};
+use crate::limits;
+
+/// The first error of TLS on a connection. The HTTP libraries above it would report only that it was closed.
+#[derive(Clone, Default)]
+pub struct TlsFailure(Arc<OnceLock<String>>);
+
+impl TlsFailure {
+    pub fn get(&self) -> Option<&String> {
+        self.0.get()
+    }
+
+    /// Keeps an error if it comes from TLS, and returns it in plain words.
+    fn record(&self, error: io::Error) -> io::Error {
+        let Some(text) = error.get_ref().and_then(|inner| inner.downcast_ref()).map(explain) else {
+            return error;
+        };
+        self.0.get_or_init(|| text.clone());
+        io::Error::new(io::ErrorKind::PermissionDenied, text)
+    }
+}
+
+pub enum Stream {
+    Plain(TcpStream),
+    Tls(Box<Secured>),
+}
+
+pub struct Secured {
+    stream: TlsStream<TcpStream>,
+    tls: Tls,
+    /// The revision of `tls` with which the other side was verified.
+    verified: u64,
+    failure: TlsFailure,
+}
+
+trait Io: AsyncRead + AsyncWrite + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Unpin> Io for T {}
+
+impl Stream {
+    /// Connects to `host:port`. `protocol` is the name of a version of HTTP in ALPN.
+    pub async fn connect(address: &str, tls: Option<Tls>, protocol: &str, failure: TlsFailure) -> io::Result<Self> {
+        let socket = connect_any(address).await?;
+        socket.set_nodelay(true)?;
+        let Some(tls) = tls else { return Ok(Self::Plain(socket)) };
+        tls.reload_for_connection();
+        let (verified, configs) = (tls.revision(), tls.configs());
+        let mut config = configs.client.clone();
+        config.alpn_protocols = vec![protocol.into()];
+        let handshake = TlsConnector::from(Arc::new(config)).connect(configs.trust.node_name.clone(), socket);
+        let stream = handshake.await.map_err(|error| failure.record(error))?.into();
+        Ok(Self::Tls(Box::new(Secured {
+            stream,
+            tls,
+            verified,
+            failure,
+        })))
+    }
+
+    /// Answers the handshake on a new connection. After an error, the caller gets the socket back.
+    #[cfg(feature = "node")]
+    pub async fn accept(socket: TcpStream, tls: Tls) -> Result<Self, (io::Error, TcpStream)> {
+        let (verified, failure) = (tls.revision(), TlsFailure::default());
+        let Some(config) = tls.configs().server.clone() else {
+            return Err((io::Error::other("this node has no certificate"), socket));
+        };
+        let handshake = tokio_rustls::TlsAcceptor::from(config).accept(socket).into_fallible();
+        let stream = handshake
+            .await
+            .map_err(|(error, socket)| (failure.record(error), socket))?
+            .into();
+        Ok(Self::Tls(Box::new(Secured {
+            stream,
+            tls,
+            verified,
+            failure,
+        })))
+    }
+
+    /// The certificate of the other side.
+    #[cfg(feature = "node")]
+    pub fn certificate(&self) -> Option<super::Certificate> {
+        let Self::Tls(secured) = self else { return None };
+        secured
+            .tls
+            .configs()
+            .trust
+            .certificate(secured.stream.get_ref().1.peer_certificates()?)
+    }
+
+    pub fn socket(&self) -> &TcpStream {
+        match self {
+            Self::Plain(socket) => socket,
+            Self::Tls(secured) => secured.stream.get_ref().0,
+        }
+    }
+
+    fn poll_with<T>(&mut self, poll: impl FnOnce(Pin<&mut dyn Io>) -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        let secured = match self {
+            Self::Plain(socket) => return poll(Pin::new(socket)),
+            Self::Tls(secured) => secured,
+        };
+        let result = match secured.verify() {
+            Ok(()) => ready!(poll(Pin::new(&mut secured.stream))),
+            Err(error) => Err(io::Error::other(error)),
+        };
+        Poll::Ready(result.map_err(|error| secured.failure.record(error)))
+    }
+}
+
+/// A name may have several addresses, and some of them may not answer. This connector also tries the others in time.
+async fn connect_any(address: &str) -> io::Result<TcpStream> {
+    let mut connector = HttpConnector::new();
+    connector.set_connect_timeout(Some(limits::CONNECT_TIMEOUT));
+    let uri = format!("http://{address}").parse().map_err(io::Error::other)?;
+    Ok(connector.oneshot(uri).await.map_err(io::Error::other)?.into_inner())
+}
+
+impl Secured {
+    fn verify(&mut self) -> Result<(), rustls::Error> {
+        let revision = self.tls.revision();
+        if revision != self.verified {
+            let (configs, chain) = (
+                self.tls.configs(),
+                self.stream.get_ref().1.peer_certificates().unwrap_or_default(),
+            );
+            match self.stream {
+                TlsStream::Client(_) => configs.trust.verify_server(chain)?,
+                TlsStream::Server(_) => configs.trust.verify_client(chain)?,
+            }
+            self.verified = revision;
+        }
+        Ok(())
+    }
+}
+
+impl AsyncRead for Stream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.poll_with(|io| io.poll_read(context, buffer))
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_with(|io| io.poll_write(context, bytes))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_with(|io| io.poll_write_vectored(context, slices))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_with(|io| io.poll_flush(context))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_with(|io| io.poll_shutdown(context))
+    }
+}

@@ -1,0 +1,125 @@
+//! The certificates of one client or node, which can be replaced while it runs.
+//!
+//! The certificates of all nodes share one DNS name, the *node name*. It distinguishes nodes from clients of the same
+//! CA. Clients and peers verify that name and not the address, so nodes can move, and discovery can return IP
+//! addresses.
+
+mod configs;
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use super::{Certificate, FileError};
+use crate::clock::{Clock as _, SystemClock};
+use crate::limits::CERTIFICATE_CHECK_INTERVAL;
+pub(super) use configs::explain;
+use configs::{Configs, Files, Role};
+
+/// The DNS name in the certificates of all nodes, unless another one is set.
+pub const NODE_NAME_DEFAULT: &str = "node.kapu.internal";
+
+/// The PEM files in one folder. Their names are those of a Kubernetes secret. Clones share the reloads.
+#[derive(Clone)]
+pub struct Tls(Arc<Shared>);
+
+struct Shared {
+    folder: PathBuf,
+    node_name: String,
+    role: Role,
+    current: RwLock<Arc<Configs>>,
+    /// Open connections verify their certificates again when this changes.
+    revision: AtomicU64,
+    /// The number of the [`CERTIFICATE_CHECK_INTERVAL`] of the last reload.
+    interval: AtomicU64,
+}
+
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Tls").field(&self.0.folder).finish()
+    }
+}
+
+impl Tls {
+    /// The file with the trusted CAs.
+    pub const CA: &str = "ca.crt";
+    /// The file with the lists of revoked certificates. It is optional.
+    pub const REVOKED: &str = "ca.crl";
+    /// The file with the own certificate, followed by intermediate ones. A client with a token needs none.
+    pub const CERTIFICATE: &str = "tls.crt";
+    /// The file with the key of the own certificate.
+    pub const KEY: &str = "tls.key";
+
+    /// Reads the files of a client. It accepts servers whose certificates have the DNS name `node_name`.
+    ///
+    /// # Errors
+    /// [`FileError`] if a file is missing or invalid, or if the key does not match the certificate.
+    pub fn load(folder: &Path, node_name: &str) -> Result<Self, FileError> {
+        Self::load_as(Role::Client, folder, node_name)
+    }
+
+    /// Reads the files of a node. Call [`Tls::reload`] every few seconds after that.
+    ///
+    /// # Errors
+    /// As [`Tls::load`], and if other nodes would refuse the certificate.
+    pub fn load_for_node(folder: &Path, node_name: &str) -> Result<Self, FileError> {
+        Self::load_as(Role::Node, folder, node_name)
+    }
+
+    fn load_as(role: Role, folder: &Path, node_name: &str) -> Result<Self, FileError> {
+        let configs = Configs::new(Files::read(folder)?, role, node_name)?;
+        Ok(Self(Arc::new(Shared {
+            folder: folder.to_owned(),
+            node_name: node_name.to_owned(),
+            role,
+            current: Arc::new(configs).into(),
+            revision: AtomicU64::default(),
+            interval: AtomicU64::default(),
+        })))
+    }
+
+    /// Reads the files again, and returns whether they have changed. Open connections whose certificates are revoked or
+    /// have expired are closed before their next bytes. This blocks.
+    ///
+    /// # Errors
+    /// As for the first load. The old certificates stay in use.
+    pub fn reload(&self) -> Result<bool, FileError> {
+        let shared = &*self.0;
+        let interval = SystemClock.now().as_secs() / CERTIFICATE_CHECK_INTERVAL.as_secs();
+        if shared.interval.swap(interval, Ordering::Relaxed) != interval {
+            shared.revision.fetch_add(1, Ordering::Release);
+        }
+        let files = Files::read(&shared.folder)?;
+        if !files.replace(&self.configs().files)? {
+            return Ok(false);
+        }
+        let configs = Configs::new(files, shared.role, &shared.node_name)?;
+        *shared.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(configs);
+        shared.revision.fetch_add(1, Ordering::Release);
+        Ok(true)
+    }
+
+    /// The own certificate.
+    #[must_use]
+    pub fn certificate(&self) -> Option<Certificate> {
+        self.configs().own.clone()
+    }
+
+    /// A client has no task that reloads its files, so it does that before it connects.
+    pub(super) fn reload_for_connection(&self) {
+        if self.0.role == Role::Client
+            && let Err(error) = self.reload()
+        {
+            tracing::warn!("the old certificates stay in use: {error}");
+        }
+    }
+
+    pub(super) fn configs(&self) -> Arc<Configs> {
+        Arc::clone(&self.0.current.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(super) fn revision(&self) -> u64 {
+        self.0.revision.load(Ordering::Acquire)
+    }
+}

@@ -1,0 +1,229 @@
+//! Turns PEM files into the settings of rustls, and verifies certificates with them.
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::client::danger::ServerCertVerifier as _;
+use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
+
+use super::Tls;
+use crate::security::{Certificate, FileError, file};
+
+const VERSIONS: &str = "ring supports TLS 1.2 and 1.3";
+
+/// Whose certificate it is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    Client,
+    Node,
+}
+
+/// The texts of the files.
+#[derive(PartialEq, Eq)]
+pub struct Files {
+    folder: PathBuf,
+    ca: String,
+    revoked: Option<String>,
+    /// The certificate and its key.
+    pair: Option<(String, String)>,
+}
+
+impl Files {
+    pub fn read(folder: &Path) -> Result<Self, FileError> {
+        let read = |name| file::read(&folder.join(name));
+        let exists = |name| folder.join(name).symlink_metadata().is_ok();
+        Ok(Self {
+            folder: folder.to_owned(),
+            ca: read(Tls::CA)?,
+            revoked: exists(Tls::REVOKED).then(|| read(Tls::REVOKED)).transpose()?,
+            pair: match exists(Tls::CERTIFICATE) || exists(Tls::KEY) {
+                true => Some((read(Tls::CERTIFICATE)?, read(Tls::KEY)?)),
+                false => None,
+            },
+        })
+    }
+
+    /// Whether these files differ from the `old` ones. Fails if revoked certificates would become valid again.
+    pub fn replace(&self, old: &Self) -> Result<bool, FileError> {
+        if self.revoked.is_none() && old.revoked.is_some() {
+            return Err(self.error(Tls::REVOKED, "it has disappeared; restore it, or restart without it"));
+        }
+        Ok(self != old)
+    }
+
+    fn error(&self, name: &str, reason: impl Display) -> FileError {
+        FileError::new(&self.folder.join(name), reason)
+    }
+
+    /// At least one item. The error of the parser is left out, because it may quote a key.
+    fn parse<T: PemObject>(&self, name: &str, text: &str, what: &str) -> Result<Vec<T>, FileError> {
+        let items: Option<Vec<_>> = T::pem_slice_iter(text.as_bytes()).map(Result::ok).collect();
+        items
+            .filter(|items| !items.is_empty())
+            .ok_or_else(|| self.error(name, format!("it is not {what} in the format PEM")))
+    }
+
+    fn own(&self, provider: &CryptoProvider) -> Result<Option<Arc<CertifiedKey>>, FileError> {
+        let Some((chain, key)) = &self.pair else {
+            return Ok(None);
+        };
+        let chain = self.parse(Tls::CERTIFICATE, chain, "a certificate")?;
+        let key = self
+            .parse::<PrivateKeyDer>(Tls::KEY, key, "a private key without a password")?
+            .remove(0);
+        match CertifiedKey::from_der(chain, key, provider) {
+            Ok(own) => Ok(Some(Arc::new(own))),
+            Err(Error::InconsistentKeys(_)) => {
+                Err(self.error(Tls::KEY, "it is not the key of tls.crt; replace both files together"))
+            }
+            Err(error) => Err(self.error(Tls::CERTIFICATE, format!("it or its key is not supported: {error}"))),
+        }
+    }
+}
+
+/// Verifies the certificates of others.
+pub struct Trust {
+    pub node_name: ServerName<'static>,
+    servers: Arc<WebPkiServerVerifier>,
+    clients: Arc<dyn ClientCertVerifier>,
+}
+
+impl Trust {
+    fn new(files: &Files, node_name: &str, provider: &Arc<CryptoProvider>) -> Result<Self, FileError> {
+        let mut roots = RootCertStore::empty();
+        for root in files.parse(Tls::CA, &files.ca, "a certificate")? {
+            roots.add(root).map_err(|error| files.error(Tls::CA, error))?;
+        }
+        let revoked = match &files.revoked {
+            Some(text) => files.parse(Tls::REVOKED, text, "a revocation list")?,
+            None => Vec::new(),
+        };
+        // A CA without a list has revoked nothing.
+        let servers = WebPkiServerVerifier::builder_with_provider(roots.clone().into(), Arc::clone(provider))
+            .with_crls(revoked.clone())
+            .allow_unknown_revocation_status();
+        let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(provider))
+            .with_crls(revoked)
+            .allow_unknown_revocation_status()
+            .allow_unauthenticated();
+        let bad_name = |_| FileError::new(&files.folder, format!("the node name {node_name:?} is not a DNS name"));
+        Ok(Self {
+            node_name: node_name.to_owned().try_into().map_err(bad_name)?,
+            servers: servers.build().map_err(|error| files.error(Tls::REVOKED, error))?,
+            clients: clients.build().map_err(|error| files.error(Tls::REVOKED, error))?,
+        })
+    }
+
+    /// Verifies the chain of the side that has accepted a connection.
+    pub fn verify_server(&self, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
+        let (first, rest) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+        self.servers
+            .verify_server_cert(first, rest, &self.node_name, &[], UnixTime::now())
+            .map(drop)
+    }
+
+    /// Verifies the chain of the side that has opened a connection. A client with a token has none.
+    pub fn verify_client(&self, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
+        let Some((first, rest)) = chain.split_first() else {
+            return Ok(());
+        };
+        self.clients.verify_client_cert(first, rest, UnixTime::now()).map(drop)
+    }
+
+    /// The first certificate of a chain.
+    pub fn certificate(&self, chain: &[CertificateDer<'_>]) -> Option<Certificate> {
+        Some(Certificate::new(chain.first()?, &self.node_name.to_str()))
+    }
+
+    /// Checks that other nodes accept this chain in both directions.
+    fn verify_node(&self, chain: &[CertificateDer<'_>]) -> Result<(), String> {
+        if !self.certificate(chain).is_some_and(|own| own.is_node()) {
+            let name = self.node_name.to_str();
+            return Err(format!(
+                "a node needs a certificate with the DNS name {name}; `kapu certs node` creates one"
+            ));
+        }
+        let verified = self.verify_server(chain).and_then(|()| self.verify_client(chain));
+        verified.map_err(|error| format!("other nodes would refuse it: {}", explain(&error)))
+    }
+}
+
+/// An error of TLS in words for operators.
+pub fn explain(error: &Error) -> String {
+    match error {
+        Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
+            "no CA in ca.crt has issued the certificate".to_owned()
+        }
+        Error::InvalidCertificate(CertificateError::Revoked) => "the certificate is revoked".to_owned(),
+        Error::InvalidCertificate(error) => error.to_string(),
+        Error::AlertReceived(alert) => format!("the other side refuses our certificate ({alert:?})"),
+        Error::InvalidMessage(_) => "the other side does not use TLS; give --tls-dir to both sides".to_owned(),
+        error => error.to_string(),
+    }
+}
+
+/// Everything that follows from one version of the files.
+pub struct Configs {
+    pub files: Files,
+    pub trust: Trust,
+    pub own: Option<Certificate>,
+    pub client: ClientConfig,
+    /// `None` without an own certificate.
+    #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only nodes accept connections"))]
+    pub server: Option<Arc<ServerConfig>>,
+}
+
+impl Configs {
+    pub fn new(files: Files, role: Role, node_name: &str) -> Result<Self, FileError> {
+        #[expect(
+            deprecated,
+            reason = "ring has no post-quantum key exchange; see the decision in ARCHITECTURE.md"
+        )]
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let (trust, own) = (Trust::new(&files, node_name, &provider)?, files.own(&provider)?);
+        let chain = own.as_ref().map_or(&[][..], |own| &own.cert);
+        if role == Role::Node {
+            trust
+                .verify_node(chain)
+                .map_err(|reason| files.error(Tls::CERTIFICATE, reason))?;
+        }
+        let resolver = own.clone().map(|own| Arc::new(SingleCertAndKey::from(own)));
+        let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
+            .with_safe_default_protocol_versions()
+            .expect(VERSIONS)
+            .with_webpki_verifier(Arc::clone(&trust.servers));
+        let mut client = match resolver.clone() {
+            Some(resolver) => client.with_client_cert_resolver(resolver),
+            None => client.with_no_client_auth(),
+        };
+        // A resumed session is not verified again, so it would outlive its certificate.
+        client.resumption = Resumption::disabled();
+        let server = resolver.map(|resolver| {
+            let mut server = ServerConfig::builder_with_provider(provider)
+                .with_safe_default_protocol_versions()
+                .expect(VERSIONS)
+                .with_client_cert_verifier(Arc::clone(&trust.clients))
+                .with_cert_resolver(resolver);
+            server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+            server.session_storage = Arc::new(NoServerSessionStorage {});
+            server.send_tls13_tickets = 0;
+            Arc::new(server)
+        });
+        let own = trust.certificate(chain);
+        Ok(Self {
+            files,
+            trust,
+            own,
+            client,
+            server,
+        })
+    }
+}

@@ -1,0 +1,217 @@
+//! One accepted connection: its handshake, its deadline, and what its calls share.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use http::header::{AUTHORIZATION, HeaderMap};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::net::sockopt;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tonic::transport::server::Connected;
+
+use crate::clock::BoxFuture;
+use crate::limits;
+use crate::security::{Certificate, Evidence, Stream};
+
+/// The length of the HTTP/2 connection preface. A request of HTTP/1.1 is longer.
+const PREFACE_BYTES: usize = 24;
+/// An idle connection of HTTP/1.1 gets TCP probes at this interval, and is closed after that many without a reply.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+const PROBES_MAX: u32 = 3;
+
+/// What all calls of one connection share. A service finds it in the extensions of a request.
+#[derive(Clone, Debug)]
+pub struct ConnectionState {
+    is_introduced: Arc<AtomicBool>,
+    waiters: Arc<Semaphore>,
+    /// Set by a TLS handshake.
+    certificate: Arc<OnceLock<Option<Certificate>>>,
+}
+
+impl Default for ConnectionState {
+    fn default() -> Self {
+        Self {
+            is_introduced: Arc::default(),
+            certificate: Arc::default(),
+            waiters: Arc::new(Semaphore::new(limits::CONNECTION_WAITERS_MAX)),
+        }
+    }
+}
+
+impl ConnectionState {
+    /// The state of the connection on which a request has arrived.
+    pub fn of(extensions: &http::Extensions) -> Self {
+        extensions.get().cloned().unwrap_or_default()
+    }
+
+    /// Whether the connection uses TLS.
+    pub fn has_tls(&self) -> bool {
+        self.certificate.get().is_some()
+    }
+
+    /// What the sender of a call with these headers has presented.
+    pub fn evidence(&self, headers: &HeaderMap) -> Evidence {
+        Evidence::new(self.certificate.get().cloned().flatten(), headers.get(AUTHORIZATION))
+    }
+
+    /// Records that a known client or peer uses the connection, so it may stay open.
+    pub fn introduce(&self) {
+        self.is_introduced.store(true, Ordering::Relaxed);
+    }
+
+    /// Counts a call that may wait without end, until the result is dropped. `None` at the limit.
+    pub fn add_waiter(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.waiters).try_acquire_owned().ok()
+    }
+}
+
+/// A connection that counts towards the limit of its port.
+///
+/// It fails unless the other side starts HTTP and is introduced before the deadline. After that, HTTP/2 keep-alive
+/// checks the connection; with HTTP/1.1, each request must begin within 30 s.
+pub struct Connection {
+    phase: Phase,
+    state: ConnectionState,
+    /// `None` after the connection has started.
+    deadline: Option<BoxFuture<'static, ()>>,
+    /// The number of bytes of the preface that have not been read yet.
+    missing: usize,
+    /// Whether it speaks HTTP/1.1, which has no pings, deadlines or cancellations. `None` before the first bytes.
+    is_http1: Option<bool>,
+    _slot: OwnedSemaphorePermit,
+}
+
+enum Phase {
+    Opening(BoxFuture<'static, io::Result<Stream>>),
+    Open(Stream),
+    Failed,
+}
+
+impl Connection {
+    pub fn new(
+        opening: BoxFuture<'static, io::Result<Stream>>,
+        state: ConnectionState,
+        deadline: BoxFuture<'static, ()>,
+        slot: OwnedSemaphorePermit,
+    ) -> Self {
+        Self {
+            phase: Phase::Opening(opening),
+            state,
+            deadline: Some(deadline),
+            missing: PREFACE_BYTES,
+            is_http1: None,
+            _slot: slot,
+        }
+    }
+
+    /// Checks the deadline, and continues the handshake.
+    fn poll_stream(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Stream>>> {
+        if let Some(deadline) = &mut self.deadline {
+            if self.missing == 0 && self.state.is_introduced.load(Ordering::Relaxed) {
+                self.deadline = None;
+            } else if deadline.as_mut().poll(context).is_ready() {
+                (self.deadline, self.phase) = (None, Phase::Failed);
+            }
+        }
+        if let Phase::Opening(opening) = &mut self.phase {
+            self.phase = ready!(opening.as_mut().poll(context)).map_or(Phase::Failed, Phase::Open);
+            if let Phase::Open(stream @ Stream::Tls(_)) = &self.phase {
+                self.state.certificate.get_or_init(|| stream.certificate());
+            }
+        }
+        Poll::Ready(match &mut self.phase {
+            Phase::Open(stream) => Ok(Pin::new(stream)),
+            _ => Err(io::ErrorKind::ConnectionAborted.into()),
+        })
+    }
+
+    /// Whether these bytes, which were just read, come from a client of HTTP/1.1 that has closed the connection since.
+    /// It may have repeated its request at another node while this one hung, and the old request must not follow that.
+    fn is_abandoned(&mut self, bytes: &[u8]) -> bool {
+        let (Phase::Open(stream), [_, ..]) = (&self.phase, bytes) else {
+            return false;
+        };
+        if self.is_http1.is_none() {
+            let is_http1 = *self.is_http1.insert(!bytes.starts_with(b"PRI"));
+            // Without the probes, a waiter whose machine has died would stay in its line.
+            if is_http1 && let Err(error) = probe_when_idle(stream.socket()) {
+                tracing::debug!(%error, "cannot turn on TCP keep-alive");
+            }
+        }
+        self.is_http1 == Some(true) && is_closed(stream.socket())
+    }
+}
+
+/// Whether the other side has closed a connection, also if unread bytes are left. Asks the system, because the runtime
+/// may read from a connection before it learns that.
+fn is_closed(stream: &TcpStream) -> bool {
+    #[cfg(target_os = "linux")]
+    let closed = PollFlags::RDHUP;
+    #[cfg(not(target_os = "linux"))]
+    let closed = PollFlags::HUP;
+    poll(&mut [PollFd::new(stream, closed)], Some(&Timespec::default())) == Ok(1)
+}
+
+fn probe_when_idle(stream: &TcpStream) -> rustix::io::Result<()> {
+    sockopt::set_tcp_keepidle(stream, PROBE_INTERVAL)?;
+    sockopt::set_tcp_keepintvl(stream, PROBE_INTERVAL)?;
+    sockopt::set_tcp_keepcnt(stream, PROBES_MAX)?;
+    sockopt::set_socket_keepalive(stream, true)
+}
+
+impl Connected for Connection {
+    type ConnectInfo = ConnectionState;
+
+    fn connect_info(&self) -> Self::ConnectInfo {
+        self.state.clone()
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        let read = ready!(self.poll_stream(context))?.poll_read(context, buffer);
+        if self.is_abandoned(&buffer.filled()[before..]) {
+            buffer.set_filled(before);
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
+        self.missing = self.missing.saturating_sub(buffer.filled().len() - before);
+        read
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(self.poll_stream(context))?.poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_stream(context))?.poll_write_vectored(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_stream(context))?.poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_stream(context))?.poll_shutdown(context)
+    }
+}

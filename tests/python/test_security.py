@@ -1,0 +1,185 @@
+"""Permissions, reloads and the audit log, with real nodes."""
+
+import contextlib
+import queue
+import shutil
+import socket
+import ssl
+
+import grpc
+import pytest
+from etcd import lease_pb2, lease_pb2_grpc
+from etcd import lock_pb2 as etcd_lock
+from etcd.lock_pb2_grpc import LockStub
+from kapu.v1 import lock_pb2, lock_pb2_grpc
+
+from nodes import LONG_MS, TIMEOUT, Cluster, kapu, poll
+from secure import SecureCluster, User
+
+
+@contextlib.contextmanager
+def pipeline(node, user):
+    """A function that sends one request on an open stream, and returns the next message."""
+    requests = queue.Queue()
+    with user.channel(node.address) as channel:
+        stub = lock_pb2_grpc.LockServiceStub(channel)
+        replies = stub.Pipeline(iter(requests.get, None), metadata=user.metadata, timeout=TIMEOUT)
+
+        def ask(**fields):
+            requests.put(lock_pb2.PipelineRequest(id=1, forward=True, **fields))
+            return next(replies)
+
+        try:
+            yield ask
+        finally:
+            requests.put(None)
+
+
+def test_holds_belong_to_identities_and_all_nodes_record_them(secure, name, threads):
+    node, hold = secure.follower(), {"resource": name, "owner": "same"}
+    ann, bob = secure.with_certificate("ann", f'use = ["{name}"]'), secure.with_token("bob", f'use = ["{name}"]')
+    first = ann.post(node, "/v1/lock", **hold, ttl_ms=LONG_MS).json()["fencing_token"]
+    assert bob.post(node, "/v1/unlock", **hold).status_code == 409
+    with pipeline(node, bob) as ask:
+        assert "INVALID_OWNER" in str(ask(unlock={"resource": name, "owner": b"same"}, identity="ann"))
+    assert "`force`" in bob.run(node, "force-release", name, "--token", first, code=77)
+    assert "`admin`" in bob.run(node, "node", "remove", 3, code=77)
+    assert "`see`" in bob.run(node, "list", code=77)
+    assert "`use`" in bob.run(node, "lock", "other", "--wait", "1h", "--", "true", code=77)
+    waiting = threads.submit(bob.post, node, "/v1/lock", **hold, ttl_ms=LONG_MS, wait_ms=LONG_MS)
+    poll(lambda: node.waiters(name))
+    ann.post(node, "/v1/unlock", **hold)
+    second = waiting.result().json()["fencing_token"]
+    secure.admin.run(node, "force-release", name, "--token", second)
+    third = ann.post(node, "/v1/lock", **hold, ttl_ms=1).json()["fencing_token"]
+
+    def lines(node):
+        return [line for line in secure.audit(node) if line.get("resource") == name]
+
+    poll(lambda: len(lines(node)) == 6 and all(lines(other) == lines(node) for other in secure.nodes))
+    assert [(line["event"], line["identity"], line["fencing_token"], line.get("forced_by")) for line in lines(node)] == [
+        ("granted", "ann", first, None),
+        ("released", "ann", first, None),
+        ("granted", "bob", second, None),
+        ("forced", "bob", second, "admin"),
+        ("granted", "ann", third, None),
+        ("expired", "ann", third, None),
+    ]
+    assert all(line["time"] > "2020" and line["owner"] == "same" for line in lines(node))
+    assert name not in node.log.read_text()
+
+
+def test_a_client_learns_only_of_forced_releases_that_it_may_see(secure):
+    node = secure.follower()
+    with pipeline(node, secure.with_token("viewer", 'see = ["open"]')) as ask:
+        ask(get={"resource": "open"})
+        for name in "hidden", "open":
+            node.post("/v1/force-release", resource=name, fencing_token=1)
+        assert ask(get={"resource": "open"}).forced_release.resource == "open"
+
+
+def test_leases_of_etcd_are_private(secure, name):
+    node = secure.follower()
+    owner, thief = secure.with_certificate("owner", f'use = ["{name}"]'), secure.with_certificate("thief", 'use = [""]')
+    with owner.channel(node.address) as own, thief.channel(node.address) as foreign:
+        lease = lease_pb2_grpc.LeaseStub(own).LeaseGrant(lease_pb2.LeaseGrantRequest(TTL=600)).ID
+        names = [f"{name}{number}" for number in range(8)]
+        for each in names:
+            key = LockStub(own).Lock(etcd_lock.LockRequest(name=each.encode(), lease=lease)).key
+            LockStub(foreign).Unlock(etcd_lock.UnlockRequest(key=key))
+        with pytest.raises(grpc.RpcError, match="lease not found"):
+            lease_pb2_grpc.LeaseStub(foreign).LeaseRevoke(lease_pb2.LeaseRevokeRequest(ID=lease))
+        link = node.holder(names[0])["owner"] + "/1"
+        assert thief.post(node, "/v1/lock", resource=link, owner="x", ttl_ms=1).status_code == 403
+        assert all(map(node.holder, names))
+        lease_pb2_grpc.LeaseStub(own).LeaseRevoke(lease_pb2.LeaseRevokeRequest(ID=lease))
+        assert not any(map(node.holder, names))
+
+
+def test_a_revocation_reaches_open_streams(secure):
+    node, holder = secure.nodes[0], secure.with_certificate("stolen", 'see = [""]')
+    before, bearer = secure.access.read_text(), secure.with_token("leaked", 'see = [""]')
+    with pipeline(node, bearer) as ask:
+        assert ask(get={"resource": "a"}).HasField("reply")
+        secure.access.write_text(before)
+        poll(lambda: ask(get={"resource": "a"}).failure.code == lock_pb2.Failure.CODE_UNAUTHENTICATED)
+    with pipeline(node, holder) as ask:
+        assert ask(get={"resource": "a"}).HasField("reply")
+        kapu("certs", "revoke", secure.certs, "stolen")
+        with pytest.raises(grpc.RpcError, match="UNAVAILABLE"):
+            poll(lambda: not ask(get={"resource": "a"}))
+
+
+def test_a_node_joins_while_strangers_fill_the_ports_and_is_removed(secure):
+    kapu("certs", "node", secure.certs, "node-4", "--hosts", "127.0.0.1")
+    strangers = [socket.create_connection(node.peer_address.split(":")) for node in secure.nodes for _ in range(100)]
+    new = secure.add_node(*secure.flags(4), join=f"dns:{secure.nodes[0].peer_address}")
+    new.logs("is a voter of every partition")
+    for stranger in strangers:
+        stranger.close()
+    assert not any("connections on this port is reached" in node.log.read_text() for node in secure.nodes)
+    secure.admin.run(secure.nodes[0], "node", "remove", 4, "--timeout", "50s")
+    secure.nodes.pop().kill()
+    expected = {("admit-requested", "node-4"), ("remove-requested", "admin")}
+    expected |= {(f"node-{change}", None) for change in ("admitted", "leaving", "removed")}
+
+    def recorded():
+        lines = [line for node in [*secure.nodes, new] for line in secure.audit(node) if line.get("node") == 4]
+        return {(line["event"], line.get("identity")) for line in lines}
+
+    poll(recorded, expected.__eq__)
+
+
+def test_wrong_files_are_refused_and_logs_have_no_secrets(tmp_path):
+    cluster = SecureCluster(tmp_path, ["--open-probes"])
+    node = cluster.nodes[0]
+    node.variables = {"RUST_LOG": "trace"}
+
+    def serves_its_file():
+        return ssl.get_server_certificate(node.address.split(":")) == (node.tls_dir / "tls.crt").read_text()
+
+    with cluster:
+        user = cluster.with_token("user", 'use = [""]')
+        shutil.copy(cluster.admin.folder / "tls.key", node.tls_dir)
+        node.logs("it is not the key of tls.crt")
+        cluster.access.write_text(f'[user]\ntokens = "{user.token}"')
+        node.logs("the old permissions stay in use")
+        assert serves_its_file()
+        flags = ["--endpoints", node.url, "--tls-dir", user.folder, "--token-file", tmp_path / "user.token"]
+        output = kapu("try-lock", "a", *flags, RUST_LOG="trace") + user.run(node, "status") + user.run(node, "--help")
+        kapu("certs", "node", cluster.certs, "node-1", "--hosts", "127.0.0.1", "--valid", "2d")
+        poll(serves_its_file)
+        node.logs("expires within 2 d")
+        (node.tls_dir / "ca.crl").unlink()
+        node.logs("it has disappeared")
+        probes = [node.send_once("GET", path, cert=None) for path in ("/livez", "/readyz", "/v1/status")]
+        assert [(probe.status_code, bool(probe.text)) for probe in probes] == [(200, False), (200, False), (401, True)]
+    for secret in user.token[-32:], (cluster.admin.folder / "tls.key").read_text().splitlines()[2]:
+        assert secret not in output + node.log.read_text()
+
+
+def test_one_node_with_old_files_does_not_stop_a_client(tmp_path):
+    cluster = SecureCluster(tmp_path, ["--priority", 2], [], [])
+    leader = cluster.nodes[0]
+    leader.flags[leader.flags.index(cluster.access)] = shutil.copy(cluster.access, tmp_path)
+    cluster.access.write_text(cluster.access.read_text() + '[new]\nuse = [""]')
+    kapu("certs", "client", cluster.certs, "new")
+    with cluster:
+        poll(lambda: set(leader.status()["leaders"]) == {1})
+        User(cluster.certs / "new").run(leader, "try-lock", "a", code=77)
+        kapu("try-lock", "a", "--endpoints", ",".join(cluster.addresses), "--tls-dir", cluster.certs / "new")
+
+
+def test_open_ports_need_the_flag_insecure(tmp_path):
+    access = tmp_path / "access.toml"
+    access.write_text("[a]")
+    only_peers = ["--peer-listen", "192.0.2.1:1", "--advertise", "192.0.2.1:2"]
+    for flags in ["--listen", "192.0.2.1:1"], only_peers, ["--access", access]:
+        assert "accept that with --insecure" in kapu("serve", "--data-dir", tmp_path / "data", *flags, code=2)
+    assert not (tmp_path / "data").exists()
+    with Cluster(tmp_path, ["--access", access, "--insecure", "--open-probes"]) as cluster:
+        cluster.nodes[0].logs("this node runs with --insecure")
+
+
+def test_dev_runs_with_tls_and_json():
+    assert "held" in kapu("dev", "--tls", "--peer-protocol", "rest", "--", "kapu", "lock", "a", "--", "echo", "held")
