@@ -298,11 +298,20 @@ pub const PEER_CONNECTIONS_MAX: usize = 64;
 pub const DESCRIPTORS_RESERVED: usize = 2 * PEER_CONNECTIONS_MAX;
 /// The maximum time in which a new connection must start HTTP, in milliseconds. After that it is closed.
 pub const CONNECTION_START_MS: u64 = 5000;
+/// The connections that wait until a port accepts them. Above it, a client waits a second for each new attempt. The
+/// default of 128 is too low when all clients of a dead node arrive together.
+pub const LISTEN_BACKLOG: i32 = 4096;
 /// The maximum time for a TCP connection to a node. With TLS, the handshake gets the same time again.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of TLS handshakes of a port that compute before other tasks get their turn.
 pub const HANDSHAKES_MAX: usize = 8;
-/// A full port closes one of that many of its oldest connections that are not authenticated yet.
+/// A connection that is not authenticated yet is closed after this number of bytes.
+pub const STRANGER_BYTES_MAX: usize = 64 * 1024;
+/// The same for refused calls.
+pub const STRANGER_CALLS_MAX: usize = 8;
+/// The maximum size of one read from such a connection, in bytes.
+pub const STRANGER_READ_BYTES_MAX: usize = 256;
+/// The number of unauthenticated connections, oldest first, that a full port considers for eviction.
 pub const EVICTION_CANDIDATES_MAX: usize = PEER_CONNECTIONS_MAX;
 /// How long a connection may stay open after its certificate has expired.
 pub const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60);

@@ -6,6 +6,15 @@ use crate::hlc::Hlc;
 use crate::raft::{FollowerStatus, Membership, Role};
 use crate::types::{ClusterId, FeatureLevel, Index, NodeId, PartitionId, Term};
 
+/// What an operator must know about the files of a node with TLS or authentication.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SecurityStatus {
+    /// A hash of the access file and the revocation lists in use. It should be equal on all nodes.
+    pub hash: u64,
+    /// Empty, unless the node has refused a new file, or its certificate ends soon.
+    pub warning: String,
+}
+
 /// The status of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeStatus {
@@ -17,6 +26,8 @@ pub struct NodeStatus {
     pub predecessors: Vec<ClusterId>,
     /// A text for users: why the node does not take part in its cluster, or not completely. Empty if all is well.
     pub waits_for: String,
+    /// Its certificates and permissions.
+    pub security: SecurityStatus,
     /// The revision of the cluster map on this node: of two replies, the one with the greater revision is newer.
     pub map_revision: u64,
     /// The commands and formats that the cluster uses.

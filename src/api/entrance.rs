@@ -11,14 +11,14 @@ use tonic::Status;
 use super::audit;
 use super::forced::Notices;
 use super::port::Port;
-use super::sender::Sender;
+use super::principal::Principal;
 use crate::admin::{AdminCaller, AdminReply, AdminRequest};
 use crate::client::proxy::Proxy;
 use crate::client::{CallOptions, Caller, Client, ClientEnv, ClientError};
 use crate::clock::{BoxFuture, SystemClock};
 use crate::config::CLIENT_ADDRESS_DEFAULT;
 use crate::error::{AdminError, CallError, NotLeader, RequestError};
-use crate::lock::{Command, ForcedRelease, Outcome, Request};
+use crate::lock::{Command, ForcedRelease, HoldId, Outcome, Request};
 use crate::service::OutcomeCallback;
 use crate::status::NodeStatus;
 use crate::types::{ClusterId, NodeId, PartitionId};
@@ -34,11 +34,12 @@ const STOPPING: &str = "this node is stopping; repeat the call at another node";
 /// The replies of a gRPC stream.
 pub type Replies<T> = BoxStream<'static, Result<T, Status>>;
 
-/// The node, as the sender of one call may use it. It is in the extensions of the call. Cheap to clone.
+/// A handle to the node for one call, which checks the permissions of its client. It is in the extensions of the call.
+/// Cheap to clone.
 #[derive(Clone)]
 pub struct Entrance {
     port: Arc<Port>,
-    sender: Arc<Sender>,
+    principal: Arc<Principal>,
 }
 
 /// An outcome, and where it comes from.
@@ -48,11 +49,19 @@ pub struct Answered {
     pub leader: Option<String>,
 }
 
+/// What must happen when a request has its result.
+enum FollowUp {
+    /// Other clients must learn of a forced release.
+    Notify(ForcedRelease),
+    /// The sender may have lost the permission for this prefix while it has waited for events.
+    CheckAgain(String),
+}
+
 impl Entrance {
-    pub fn new(port: Arc<Port>, sender: Sender) -> Self {
+    pub fn new(port: Arc<Port>, principal: Principal) -> Self {
         Self {
             port,
-            sender: Arc::new(sender),
+            principal: Arc::new(principal),
         }
     }
 
@@ -79,7 +88,7 @@ impl Entrance {
         Proxy::new(
             client.expect("the default is a valid endpoint"),
             port.partitions,
-            self.sender.identity(),
+            self.principal.identity(),
             Arc::clone(&port.places),
         )
     }
@@ -90,7 +99,10 @@ impl Entrance {
 
     /// Each known client may read the status, because it needs the leaders.
     pub fn status(&self) -> NodeStatus {
-        self.port.backend.status()
+        NodeStatus {
+            security: self.port.options.security_status.borrow().clone(),
+            ..self.port.backend.status()
+        }
     }
 
     pub fn cluster(&self) -> Option<ClusterId> {
@@ -104,17 +116,17 @@ impl Entrance {
 
     /// Subscribes to the forced releases that the sender may see.
     pub fn notices(&self) -> Notices {
-        self.port.pipelines.add(self.port.kind, Arc::clone(&self.sender))
+        self.port.pipelines.add(Arc::clone(&self.principal))
     }
 
     /// As [`super::Backend::administer`]. Records who has requested a change.
     pub async fn administer(&self, request: AdminRequest) -> Result<AdminReply, AdminError> {
         let permitted = match request {
             AdminRequest::Status(_) => Ok(()),
-            _ => self.sender.permit_admin(),
+            _ => self.principal.authorize_admin(),
         };
-        if !matches!(*self.sender, Sender::Peer) {
-            audit::requested(&request, &self.sender.identity(), permitted.is_ok());
+        if !matches!(*self.principal, Principal::Peer) {
+            audit::requested(&request, &self.principal.identity(), permitted.is_ok());
         }
         permitted?;
         self.port.backend.administer(request).await
@@ -138,30 +150,29 @@ impl Entrance {
         self.port.backend.check_cluster(cluster)
     }
 
-    /// As [`super::Backend::submit`]. Notifies all clients of a forced release.
+    /// As [`super::Backend::submit`], if the sender has the permission.
     pub fn submit(&self, request: Request, timeout: Duration, reply: OutcomeCallback) {
-        let request = match self.sender.permit(request) {
+        let request = match self.principal.authorize(request) {
             Ok(request) => request,
             Err(denied) => return reply(Err(denied.into())),
         };
-        let Some(release) = self.notice_of(&request) else {
-            return self.port.backend.submit(request, timeout, reply);
-        };
-        let pipelines = Arc::clone(&self.port.pipelines);
-        let notify = move |result| {
-            pipelines.notify_if_gone(&release, &result);
-            reply(result);
-        };
-        self.port.backend.submit(request, timeout, Box::new(notify));
+        match self.follow_up_of(&request) {
+            None => self.port.backend.submit(request, timeout, reply),
+            Some(follow_up) => {
+                let entrance = self.clone();
+                let finish = move |result| reply(entrance.finish(follow_up, result));
+                self.port.backend.submit(request, timeout, Box::new(finish));
+            }
+        }
     }
 
-    /// As [`super::Backend::request`]. Notifies all clients of a forced release.
+    /// As [`super::Backend::request`], if the sender has the permission.
     pub async fn request(&self, request: Request, timeout: Duration) -> Result<Answered, RequestError> {
-        let request = self.sender.permit(request)?;
-        let (notice, partition) = (self.notice_of(&request), request.partition(self.port.partitions));
-        let result = self.port.backend.request(request, timeout).await;
-        if let Some(release) = notice {
-            self.port.pipelines.notify_if_gone(&release, &result);
+        let request = self.principal.authorize(request)?;
+        let (follow_up, partition) = (self.follow_up_of(&request), request.partition(self.port.partitions));
+        let mut result = self.port.backend.request(request, timeout).await;
+        if let Some(follow_up) = follow_up {
+            result = self.finish(follow_up, result);
         }
         Ok(Answered {
             outcome: result?,
@@ -169,21 +180,28 @@ impl Entrance {
         })
     }
 
-    /// What clients must know if this request succeeds.
-    fn notice_of(&self, request: &Request) -> Option<ForcedRelease> {
-        let Request::Command(Command::ForceRelease {
-            resource,
-            fencing_token,
-            ..
-        }) = request
-        else {
-            return None;
-        };
-        Some(ForcedRelease {
-            cluster: self.port.backend.cluster()?,
-            resource: resource.clone(),
-            fencing_token: *fencing_token,
-        })
+    fn follow_up_of(&self, request: &Request) -> Option<FollowUp> {
+        match request {
+            Request::Command(Command::ForceRelease {
+                resource,
+                fencing_token,
+                ..
+            }) => Some(FollowUp::Notify(ForcedRelease {
+                cluster: self.cluster()?,
+                resource: resource.clone(),
+                fencing_token: *fencing_token,
+            })),
+            Request::Watch(watch) => Some(FollowUp::CheckAgain(watch.prefix.clone())),
+            _ => None,
+        }
+    }
+
+    fn finish(&self, follow_up: FollowUp, result: Result<Outcome, RequestError>) -> Result<Outcome, RequestError> {
+        match follow_up {
+            FollowUp::Notify(release) => self.port.pipelines.notify_if_gone(&release, &result),
+            FollowUp::CheckAgain(prefix) => self.principal.authorize_seeing(&prefix)?,
+        }
+        result
     }
 
     /// Completes when the node stops.
@@ -239,7 +257,26 @@ impl Caller for OwnNode {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Outcome, CallError>> {
-        let entrance = self.0.clone();
-        Box::pin(async move { Ok(entrance.request(request, timeout_for_node(timeout)).await?.outcome) })
+        let (entrance, timeout) = (self.0.clone(), timeout_for_node(timeout));
+        Box::pin(async move {
+            Ok(match request {
+                // The proxy must give up a place also after its client has lost the permission. Otherwise that client
+                // would get the lock.
+                Request::Command(
+                    Command::Leave { .. }
+                    | Command::Unlock {
+                        hold: HoldId::Acquisition(_),
+                        ..
+                    },
+                ) => {
+                    entrance
+                        .port
+                        .backend
+                        .request(request.with_identity(&entrance.principal.identity()), timeout)
+                        .await?
+                }
+                request => entrance.request(request, timeout).await?.outcome,
+            })
+        })
     }
 }

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::mpsc;
 
-use super::sender::Sender;
+use super::principal::Principal;
 use crate::client::OnForcedRelease;
 use crate::error::RequestError;
 use crate::limits;
@@ -32,31 +32,24 @@ impl Drop for Notices {
 
 type Notice = Arc<pb::PipelineReply>;
 
-/// The port that a pipeline is connected to.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum PortKind {
-    Clients,
-    Peers,
-}
-
 /// The open pipelines of a node.
 #[derive(Default)]
 pub struct Pipelines(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    open: BTreeMap<u64, (PortKind, Arc<Sender>, mpsc::Sender<Notice>)>,
+    open: BTreeMap<u64, (Arc<Principal>, mpsc::Sender<Notice>)>,
     last: u64,
 }
 
 impl Pipelines {
     /// Adds a pipeline, until its notices are dropped.
-    pub fn add(self: &Arc<Self>, port: PortKind, client: Arc<Sender>) -> Notices {
+    pub fn add(self: &Arc<Self>, client: Arc<Principal>) -> Notices {
         let (pipeline, queue) = mpsc::channel(limits::PIPELINE_NOTICES_MAX);
         let mut state = self.lock();
         state.last += 1;
         let number = state.last;
-        state.open.insert(number, (port, client, pipeline));
+        state.open.insert(number, (client, pipeline));
         Notices {
             queue,
             pipelines: Arc::clone(self),
@@ -72,14 +65,14 @@ impl Pipelines {
             Ok(Outcome::Unlocked | Outcome::LockDoesNotExist | Outcome::InvalidOwner)
         );
         if is_gone {
-            self.notify(release, &[PortKind::Clients, PortKind::Peers]);
+            self.notify(release, |_| true);
         }
     }
 
-    fn notify(&self, release: &ForcedRelease, ports: &[PortKind]) {
+    fn notify(&self, release: &ForcedRelease, is_meant: fn(&Principal) -> bool) {
         let notice = Arc::new(encode_forced_release(release));
-        for (port, client, pipeline) in self.lock().open.values() {
-            if ports.contains(port) && client.may_see(release.resource.as_str()) {
+        for (client, pipeline) in self.lock().open.values() {
+            if is_meant(client) && client.authorize_seeing(release.resource.as_str()).is_ok() {
                 // The send fails if the client has gone, or if it has not read the last ones.
                 let _ = pipeline.try_send(Arc::clone(&notice));
             }
@@ -94,7 +87,7 @@ impl Pipelines {
 /// Repeats the notice of another node. Peers do not get it, because they would send it back.
 impl OnForcedRelease for Pipelines {
     fn forced(&self, release: &ForcedRelease) {
-        self.notify(release, &[PortKind::Clients]);
+        self.notify(release, |client| !matches!(client, Principal::Peer));
     }
 }
 
@@ -107,8 +100,8 @@ mod tests {
     #[test]
     fn a_client_that_does_not_read_misses_notices() {
         let pipelines = Arc::new(Pipelines::default());
-        let mut notices = pipelines.add(PortKind::Clients, Arc::new(Sender::Anyone));
-        let of_peer = pipelines.add(PortKind::Peers, Arc::new(Sender::Peer));
+        let mut notices = pipelines.add(Arc::new(Principal::Anyone));
+        let of_peer = pipelines.add(Arc::new(Principal::Peer));
         let release = ForcedRelease {
             cluster: ClusterId(5),
             resource: Resource::new("a").unwrap(),

@@ -22,8 +22,8 @@ mod grpc;
 mod health;
 mod kahuna;
 mod port;
+mod principal;
 mod rest;
-mod sender;
 #[cfg(test)]
 mod tests;
 
@@ -48,6 +48,7 @@ use crate::network::GrpcNetwork;
 use crate::security::Security;
 use crate::server::{self, Bounds};
 use crate::service::{Forwarder, LockHandle};
+use crate::status::SecurityStatus;
 use backend::Backend;
 use entrance::Entrance;
 use forced::Pipelines;
@@ -61,6 +62,8 @@ const KEEP_ALIVE: Duration = Duration::from_secs(10);
 pub struct Options {
     /// Whether unknown clients get the status of `/livez` and `/readyz`.
     pub open_probes: bool,
+    /// This part of the status comes from the task that reloads the files.
+    pub security_status: watch::Receiver<SecurityStatus>,
     /// Whether gRPC reflection describes the services.
     pub reflection: bool,
     /// Starts the tasks that clean up after clients.
@@ -83,7 +86,7 @@ impl Listener {
 
     /// Serves clients, and the requests that other nodes forward through `network`, until `stop` completes. After that,
     /// no more requests are read, those in progress are answered, and the connections are closed, all within two
-    /// seconds.
+    /// seconds. This port has the same [`Security`] as `network`.
     pub async fn serve(self, node: LockHandle, network: GrpcNetwork, options: Options, stop: BoxFuture<'static, ()>) {
         let (clock, spawn) = (Arc::new(SystemClock), Arc::clone(&options.spawn));
         let security = &network.security;

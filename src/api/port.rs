@@ -16,19 +16,19 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::service::Routes;
 
-use super::forced::{Pipelines, PortKind};
-use super::sender::{Authenticated, Sender};
+use super::forced::Pipelines;
+use super::principal::Principal;
 use super::{Backend, Entrance, Options, grpc, health, rest};
 use crate::clock::BoxFuture;
 use crate::limits;
 use crate::network::ForwardedRequests;
-use crate::security::{Denied, Security};
-use crate::server::{ConnectionState, Reports};
+use crate::security::{Authenticated, Denied, Security};
+use crate::server::{ConnectionState, RareWarning};
 use crate::types::NodeId;
 
 /// The port for clients, or the part of the port for peers that serves forwarded requests.
 pub struct Port {
-    pub kind: PortKind,
+    is_for_peers: bool,
     pub backend: Arc<dyn Backend>,
     pub pipelines: Arc<Pipelines>,
     pub security: Security,
@@ -42,7 +42,7 @@ pub struct Port {
     pub proxies: AtomicU64,
     /// The places in lines that the proxies keep.
     pub places: Arc<Semaphore>,
-    refusals: Reports,
+    refusals: RareWarning,
 }
 
 impl Port {
@@ -54,7 +54,7 @@ impl Port {
     ) -> Self {
         let status = backend.status();
         Self {
-            kind: PortKind::Clients,
+            is_for_peers: false,
             node: status.node_id,
             client_address: status.client_address,
             partitions: backend.partitions(),
@@ -65,14 +65,14 @@ impl Port {
             running,
             proxies: AtomicU64::default(),
             places: Arc::new(Semaphore::new(limits::PLACES_KEPT_MAX)),
-            refusals: Reports::default(),
+            refusals: RareWarning::default(),
         }
     }
 
     /// The other port of the same node. The network has authenticated the peers.
     pub fn for_peers(&self, backend: Arc<dyn Backend>) -> Self {
         Self {
-            kind: PortKind::Peers,
+            is_for_peers: true,
             pipelines: Arc::clone(&self.pipelines),
             ..Self::for_clients(
                 backend,
@@ -95,24 +95,29 @@ impl Port {
         }
     }
 
-    fn authenticate(&self, request: &Request<Body>) -> Result<Sender, Denied> {
-        let authenticator = match (self.kind, &self.security.authenticator) {
-            (PortKind::Peers, _) => return Ok(Sender::Peer),
-            (PortKind::Clients, None) => return Ok(Sender::Anyone),
-            (PortKind::Clients, Some(authenticator)) => Arc::clone(authenticator),
-        };
+    fn authenticate(&self, request: &Request<Body>) -> Result<Principal, Denied> {
+        if self.is_for_peers {
+            return Ok(Principal::Peer);
+        }
         let connection = ConnectionState::of(request.extensions());
         if self.has_tls() && !connection.has_tls() {
-            let advice = "the node requires TLS; use https, or set KAPU_TLS_DIR to the folder with your certificates";
+            let advice = "the node requires TLS; use https, `kapu --tls-dir` or `Client::connect_with`";
             return Err(Denied::Unauthenticated(advice.to_owned()));
         }
-        let client = Authenticated::new(authenticator, connection.evidence(request.headers()))?;
-        connection.introduce();
-        Ok(Sender::Known(client))
+        let Some(authenticator) = self.security.authenticator.clone() else {
+            return Ok(Principal::Anyone);
+        };
+        let client = Arc::new(Authenticated::new(
+            authenticator,
+            connection.evidence(request.headers()),
+        )?);
+        connection.introduce_client(Arc::clone(&client));
+        Ok(Principal::Client(client))
     }
 
     /// The reply to an unknown client. It is the same for all paths, except for open probes.
     fn refuse(&self, request: &Request<Body>, denied: Denied) -> Response<Body> {
+        ConnectionState::of(request.extensions()).count_refusal();
         if self.options.open_probes
             && let Some(status) = health::probe(request.uri().path(), &*self.backend)
         {
@@ -144,10 +149,10 @@ impl Service<Request<Body>> for Guarded {
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         match self.port.authenticate(&request) {
-            Ok(sender) => {
+            Ok(principal) => {
                 request
                     .extensions_mut()
-                    .insert(Entrance::new(Arc::clone(&self.port), sender));
+                    .insert(Entrance::new(Arc::clone(&self.port), principal));
                 Either::Left(self.routes.call(request))
             }
             Err(denied) => Either::Right(ready(Ok(self.port.refuse(&request, denied)))),

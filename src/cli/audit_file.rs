@@ -11,7 +11,6 @@ use std::sync::{Arc, OnceLock};
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::lines::Lines;
-use crate::clock::{Clock as _, SystemClock, millis};
 use crate::{audit, limits};
 
 static LINES: OnceLock<Arc<Lines>> = OnceLock::new();
@@ -38,7 +37,11 @@ pub fn start(path: &Path) -> Result<Arc<Lines>, Failure> {
 
 /// Call this at the end of the program.
 pub fn flush() {
-    LINES.get().inspect(|lines| lines.flush());
+    if let Some(lines) = LINES.get() {
+        // The number of lost lines is written only with another line.
+        audit::record!(audit::NOW, "stopped", pid = std::process::id());
+        lines.flush();
+    }
 }
 
 #[expect(clippy::disallowed_methods, reason = "the file is not in the data directory")]
@@ -54,7 +57,7 @@ struct AuditFile {
 
 impl AuditFile {
     fn write(&mut self, lines: &[u8], dropped: u64) {
-        let (lost, time) = (self.lost + dropped, audit::time(millis(SystemClock.wall())));
+        let (lost, time) = (self.lost + dropped, audit::time(audit::NOW));
         let gap = (lost > 0).then(|| format!("{{\"time\":\"{time}\",\"event\":\"lost\",\"lines\":{lost}}}\n"));
         if dropped > 0 {
             tracing::error!(

@@ -38,6 +38,14 @@ pub fn describe_process(program: &str) -> String {
     info
 }
 
+/// An owner for users: `x7`, or `x7 of billing`.
+pub fn with_identity(owner: impl std::fmt::Display, identity: &str) -> String {
+    match identity {
+        "" => owner.to_string(),
+        _ => format!("{owner} of {identity}"),
+    }
+}
+
 /// Who holds a lock, for users: a clause such as "it is held by ..".
 #[must_use]
 pub fn describe(holder: &Holder) -> String {
@@ -54,6 +62,7 @@ pub fn describe(holder: &Holder) -> String {
         "" => String::new(),
         info => format!(" ({})", printable(info)),
     };
+    let owner = with_identity(owner, owner.identity());
     let (since, left) = (seconds(held_for_ms), seconds(expires_in_ms));
     match is_lost {
         false => format!(

@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use crate::cli::exit::{Exit, Failure};
+use crate::cli::holder::with_identity;
 use crate::cli::output::{Output, Report, note, printable, table};
 use crate::client::Client;
 use crate::lock::{ListRange, Listed};
@@ -41,6 +42,9 @@ struct Item {
     /// How many holders the owner allows: 1 for itself alone, 1,024 with `--shared`.
     permits: u32,
     owner: String,
+    /// The identity of the client; missing without authentication.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    identity: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     fencing_token: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -104,6 +108,7 @@ impl Item {
             slot: if_held(number),
             permits: permits.0,
             owner: holder.owner.to_string(),
+            identity: holder.owner.identity().to_owned(),
             fencing_token: if_held(holder.fencing_token.0),
             held_for_ms: if_held(holder.held_for_ms),
             expires_in_ms: holder.expires_in_ms,
@@ -131,7 +136,7 @@ impl Report for Page {
         rows.extend(self.items.iter().map(|item| {
             vec![
                 printable(&item.resource),
-                item.owner.clone(),
+                with_identity(&item.owner, &item.identity),
                 number(item.fencing_token),
                 number(item.slot),
                 match Permits(item.permits) {

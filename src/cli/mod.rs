@@ -42,8 +42,9 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::logging::LogFormat;
 use crate::cli::output::Output;
 use crate::client::Client;
+use crate::clock::{Clock as _, SystemClock};
 use crate::config::CLIENT_ADDRESS_DEFAULT;
-use crate::security::{Credentials, NODE_NAME_DEFAULT};
+use crate::security::{Credentials, NODE_NAME_DEFAULT, Tls};
 
 const EXIT_CODES: &str = "Exit codes:
   0 success, yes          1 no, or could not start   2 invalid arguments
@@ -127,11 +128,16 @@ struct Global {
 
 impl Global {
     fn credentials(&self) -> Result<Credentials, Failure> {
-        Ok(Credentials::of_settings(
+        let credentials = Credentials::of_settings(
             self.tls_dir.as_deref(),
             self.tls_node_name.as_deref(),
             self.token_file.as_deref(),
-        )?)
+        )?;
+        let own = credentials.tls.as_ref().and_then(Tls::certificate);
+        if let Some(warning) = own.and_then(|own| own.expiry_warning(SystemClock.wall())) {
+            output::note(warning);
+        }
+        Ok(credentials)
     }
 }
 
@@ -140,12 +146,12 @@ enum Command {
     /// Run a node; without flags, a durable cluster of one node
     #[command(
         after_help = "Example, on each of three machines with its own --node-id and --listen:
-  kapu serve --node-id 1 --listen 10.0.0.1:2070 --tls-dir certs/node-1 \\
+  kapu serve --node-id 1 --listen 10.0.0.1:2070 --tls-dir certs/node-1 --access certs/access.toml \\
     --peers 1=10.0.0.1:2071,2=10.0.0.2:2071,3=10.0.0.3:2071
 
 Example, add a fourth node to them:
   kapu serve --listen 10.0.0.4:2070 --peer-listen 10.0.0.4:2071 --join 10.0.0.1:2070 \\
-    --tls-dir certs/node-4
+    --tls-dir certs/node-4 --access certs/access.toml
 
 `kapu certs` creates these folders. In a network that you trust, give --insecure instead.
 

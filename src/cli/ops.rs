@@ -275,6 +275,9 @@ pub async fn unlock(args: UnlockArgs, client: &Client, output: Output) -> Result
         && let Ok(Some(holder)) = client.holder(args.name.as_str()).await
     {
         note(describe(&holder));
+        if !holder.is_lost && holder.owner.as_bytes() == args.owner.as_bytes() {
+            note("the hold belongs to another identity; use its credentials, or `kapu force-release`");
+        }
     }
     report(&args.name, Some(&args.owner), outcome, output)
 }
@@ -310,6 +313,8 @@ struct Answer {
     resource: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     owner: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    identity: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     fencing_token: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -397,6 +402,7 @@ impl Answer {
     fn with(self, holder: &Holder) -> Self {
         Self {
             owner: Some(holder.owner.to_string()),
+            identity: Some(holder.owner.identity().to_owned()).filter(|identity| !identity.is_empty()),
             fencing_token: Some(holder.fencing_token.0),
             expires_in_ms: Some(holder.expires_in_ms),
             held_for_ms: Some(holder.held_for_ms),
@@ -411,6 +417,7 @@ impl Report for Answer {
     fn text(&self) -> String {
         let mut line = format!("{} resource={}", self.outcome, printable(&self.resource));
         add_field(&mut line, "owner", self.owner.as_ref());
+        add_field(&mut line, "identity", self.identity.as_ref());
         add_field(&mut line, "fencing_token", self.fencing_token);
         add_field(&mut line, "expires_in_ms", self.expires_in_ms);
         add_field(&mut line, "slot", self.slot);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::sync::watch;
 
 use crate::api;
 use crate::cli::exit::{Exit, Failure};
@@ -16,6 +17,7 @@ use crate::clock::BoxFuture;
 use crate::env::{Env, TokioSpawn};
 use crate::network::GrpcNetwork;
 use crate::service::LockHandle;
+use crate::status::SecurityStatus;
 
 /// A random number from the operating system.
 ///
@@ -74,10 +76,12 @@ pub async fn serve_clients(
     config: &ServeConfig,
     node: LockHandle,
     network: GrpcNetwork,
+    security_status: watch::Receiver<SecurityStatus>,
     stop: BoxFuture<'static, ()>,
 ) -> Result<BoxFuture<'static, ()>, Failure> {
     let options = api::Options {
         reflection: config.reflection,
+        security_status,
         open_probes: config.security.open_probes,
         spawn: Arc::new(FailStop(Arc::new(TokioSpawn))),
         seed: entropy()?,

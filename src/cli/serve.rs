@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{note, print};
@@ -26,6 +26,7 @@ use crate::env::{Env, Spawn, TokioSpawn};
 use crate::network::GrpcNetwork;
 use crate::node::{Node, NodeFailure, StartError};
 use crate::service::LockHandle;
+use crate::status::SecurityStatus;
 use crate::storage::{self, Home, StorageError};
 use crate::types::NodeId;
 
@@ -101,7 +102,7 @@ fn build_runtime(threads: usize) -> Result<tokio::runtime::Runtime, Failure> {
 async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> {
     let mut signals = Signals::catch()?;
     let parent_gone = parent_gone(with_parent);
-    let security = security::start(&config, &mut signals)?;
+    let (security, security_status) = security::start(&config, &mut signals)?;
     let credentials = security.credentials.clone();
     let network = GrpcNetwork::new(security, config.peer_protocol);
     let env = seams::node_env(network.clone(), &config.data_dir)?;
@@ -113,7 +114,7 @@ async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> 
         _ = signals.next() => return Ok(Exit::Yes),
         node = join::start(env, &config, &credentials) => node?,
     };
-    let clients = match Clients::listen(&config, &node, network).await {
+    let clients = match Clients::listen(&config, &node, network, security_status).await {
         Ok(clients) => clients,
         Err(failure) => {
             node.stop().await;
@@ -240,7 +241,12 @@ struct Clients {
 }
 
 impl Clients {
-    async fn listen(config: &ServeConfig, node: &Node, network: GrpcNetwork) -> Result<Self, Failure> {
+    async fn listen(
+        config: &ServeConfig,
+        node: &Node,
+        network: GrpcNetwork,
+        status: watch::Receiver<SecurityStatus>,
+    ) -> Result<Self, Failure> {
         let (stop, stopping) = oneshot::channel();
         let (notify, stopped) = oneshot::channel();
         let until = async move {
@@ -248,7 +254,7 @@ impl Clients {
             let _ = stopping.await;
         };
         let node = LockHandle::new(node.handle());
-        let serving = seams::serve_clients(config, node, network, Box::pin(until)).await?;
+        let serving = seams::serve_clients(config, node, network, status, Box::pin(until)).await?;
         let serving = async move {
             serving.await;
             let _ = notify.send(());

@@ -32,6 +32,8 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
     view.check_replies()?;
     let page = Page::of(&view);
     output.print(&page)?;
+    let warnings = security_warnings(&view);
+    warnings.iter().for_each(note);
     let missing = page
         .nodes
         .iter()
@@ -44,7 +46,26 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
         ));
         return Ok(Exit::No);
     }
-    Ok(if view.is_ready() { Exit::Yes } else { Exit::No })
+    let is_well = view.is_ready() && (!args.check || warnings.is_empty());
+    Ok(if is_well { Exit::Yes } else { Exit::No })
+}
+
+/// Each node reads its own files, so an operator may have missed one.
+fn security_warnings(view: &ClusterView) -> Vec<String> {
+    let (mut warnings, mut first) = (Vec::new(), None);
+    for status in view.statuses() {
+        let (node, security) = (status.node_id, &status.security);
+        let (other, hash) = *first.get_or_insert((node, security.hash));
+        if security.hash != hash {
+            warnings.push(format!(
+                "nodes {other} and {node} differ in their access file or ca.crl; give all nodes the same"
+            ));
+        }
+        if !security.warning.is_empty() {
+            warnings.push(format!("node {node}: {}", security.warning));
+        }
+    }
+    warnings
 }
 
 /// The output.

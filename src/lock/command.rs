@@ -226,11 +226,11 @@ pub enum Request {
 impl Request {
     /// The same request, sent by `identity`.
     #[must_use]
-    pub fn sent_by(mut self, identity: &Identity) -> Self {
+    pub fn with_identity(mut self, identity: &Identity) -> Self {
         if let Self::Command(command) = &mut self
-            && command.sender() != identity.as_str()
+            && command.identity() != identity.as_str()
         {
-            command.set_sender(identity);
+            command.set_identity(identity);
         }
         self
     }
@@ -270,7 +270,7 @@ impl Query {
 impl Command {
     /// The name of the identity that has sent the command.
     #[must_use]
-    pub fn sender(&self) -> &str {
+    pub fn identity(&self) -> &str {
         match self {
             Self::KeepAlive { by, .. } | Self::ForceRelease { by, .. } => by.as_str(),
             Self::Lock(Acquire { owner, .. })
@@ -282,7 +282,7 @@ impl Command {
     }
 
     /// Replaces the identity that has sent the command.
-    pub fn set_sender(&mut self, identity: &Identity) {
+    pub fn set_identity(&mut self, identity: &Identity) {
         match self {
             Self::KeepAlive { by, .. } | Self::ForceRelease { by, .. } => *by = identity.clone(),
             Self::Lock(Acquire { owner, .. })

@@ -184,7 +184,7 @@ fn configure(endpoint: Endpoint) -> Endpoint {
 
 /// Why a stream of frames has ended.
 enum Ending {
-    /// One of the two nodes has ended it in order.
+    /// One of the two nodes has closed it normally.
     Stopped,
     Refused(Refusal),
     Broken(String),

@@ -53,7 +53,7 @@ impl MapMachine {
     }
 }
 
-/// Records a command that has changed the map, if it has changed the members.
+/// Writes an audit line for each change of the members.
 fn audit(command: &MapCommand, outcome: &MapOutcome, revision: u64, at_ms: u64) {
     let (event, nodes) = match (command, outcome) {
         (MapCommand::Found { nodes, .. }, _) => ("node-founded", nodes.keys().collect()),

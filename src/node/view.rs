@@ -7,7 +7,7 @@ use crate::network::describe_unconfirmed;
 use crate::node::NodeHandle;
 use crate::node::handle::Inner;
 use crate::raft::Member;
-use crate::status::{NodeInfo, NodeStatus};
+use crate::status::{NodeInfo, NodeStatus, SecurityStatus};
 use crate::storage::PeerLife;
 use crate::types::{NodeId, PartitionId};
 
@@ -140,6 +140,7 @@ impl NodeHandle {
             cluster_id: gate.cluster(),
             predecessors: map.predecessors.clone(),
             waits_for: self.waits_for(),
+            security: SecurityStatus::default(),
             map_revision: map.revision,
             level: map.level,
             node_id: config.node_id,

@@ -51,15 +51,29 @@ impl Access {
     /// Whether it has `permission` for all locks whose names begin with `name`.
     #[must_use]
     pub fn allows(&self, permission: Permission, name: &str) -> bool {
-        let includes = |given: Permission| given == permission || permission == Permission::See;
-        let mut prefixes = self.prefixes.iter().filter(|(given, _)| includes(*given));
         match (Identity::of_session(name), permission) {
-            (Some(owner), Permission::See | Permission::Use) if owner == self.identity.as_str() => {
-                prefixes.next().is_some()
+            // Clients of etcd need private sessions, whatever their prefixes are.
+            (Some(identity), Permission::See | Permission::Use) if identity == self.identity.as_str() => {
+                self.has_any(permission)
             }
+            // With this, a client could break the leases of another identity.
             (Some(_), Permission::Use) => false,
-            _ => prefixes.any(|(_, prefix)| name.starts_with(prefix)),
+            _ => self.prefixes_of(permission).any(|prefix| name.starts_with(prefix)),
         }
+    }
+
+    /// Whether it has `permission` for at least one prefix.
+    #[must_use]
+    pub fn has_any(&self, permission: Permission) -> bool {
+        self.prefixes_of(permission).next().is_some()
+    }
+
+    fn prefixes_of(&self, permission: Permission) -> impl Iterator<Item = &String> {
+        let including = self
+            .prefixes
+            .iter()
+            .filter(move |(given, _)| *given == permission || permission == Permission::See);
+        including.map(|(_, prefix)| prefix)
     }
 
     /// The error for a missing permission.

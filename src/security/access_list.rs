@@ -8,12 +8,10 @@ use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use subtle::ConstantTimeEq as _;
 
-use super::{Access, Authenticator, Denied, Evidence, Identity, Permission, Token};
+use super::{Access, Authenticator, Certificate, Denied, Evidence, Identity, Permission, TOKEN_PREFIX, Token};
 
 /// The only identity of a node without an access file. It has all permissions.
 pub const ADMIN: &str = "admin";
-/// The beginning of the tokens that kapu creates, so that scanners for secrets find them.
-pub const TOKEN_PREFIX: &str = "kapu_secret_";
 const HASH_PREFIX: &str = "sha256:";
 
 type Hash = [u8; 32];
@@ -29,11 +27,12 @@ fn hash(token: &Token) -> Hash {
     hash.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-/// The known identities. The default knows only the certificate of [`ADMIN`].
+/// The known identities. The default knows only the certificates of [`ADMIN`] and of nodes.
 #[derive(Debug)]
 pub struct AccessList {
     known: RwLock<Known>,
     revision: AtomicU64,
+    accepts_any_peer: bool,
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -63,11 +62,21 @@ impl Default for AccessList {
         Self {
             known: known.into(),
             revision: AtomicU64::default(),
+            accepts_any_peer: false,
         }
     }
 }
 
 impl AccessList {
+    /// A list for nodes without TLS. Each process that reaches their port for peers may do everything.
+    #[must_use]
+    pub fn accepting_any_peer() -> Self {
+        Self {
+            accepts_any_peer: true,
+            ..Self::default()
+        }
+    }
+
     /// Replaces all identities with those in the text of an access file. Returns whether that has changed them.
     ///
     /// # Errors
@@ -152,6 +161,7 @@ impl Known {
                 found = Some(access);
             }
         }
+        // An invalid header becomes an empty token.
         found.filter(|_| !token.secret().is_empty()).cloned()
     }
 }
@@ -185,8 +195,13 @@ impl Authenticator for AccessList {
         })
     }
 
-    fn peer(&self, _: &Evidence) -> Result<(), Denied> {
-        Ok(())
+    fn peer(&self, evidence: &Evidence) -> Result<(), Denied> {
+        match self.accepts_any_peer || evidence.certificate.as_ref().is_some_and(Certificate::is_node) {
+            true => Ok(()),
+            false => Err(Denied::Unauthenticated(
+                "this port requires the certificate of a node".to_owned(),
+            )),
+        }
     }
 
     fn revision(&self) -> u64 {

@@ -1,11 +1,11 @@
 //! How a node decides who has connected to it.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use http::HeaderValue;
 
-use super::{Access, Certificate, Credentials, Denied, Token};
+use super::{Access, Certificate, Credentials, Denied, Identity, Token};
 
 /// What a client or a peer has presented.
 #[derive(Clone, Debug, Default)]
@@ -61,13 +61,16 @@ fn token_of(authorization: &HeaderValue) -> Option<Token> {
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let tls = Tls::load_for_node("/etc/kapu/tls".as_ref(), NODE_NAME_DEFAULT)?;
-/// let security = Security::new(Credentials::default().with_tls(tls), Arc::new(Zone));
+/// let security = Security::new(Credentials::default().with_tls(tls.clone()), Arc::new(Zone));
 /// let env = Env::system_with(GrpcNetwork::new(security, PeerProtocol::Grpc), "/var/lib/kapu".as_ref())?;
+/// // Repeat this every few seconds, on a thread that may block.
+/// tls.reload()?;
 /// # Ok(())
 /// # }
 /// ```
 pub trait Authenticator: Send + Sync {
-    /// Identifies the sender of a call at the port for clients.
+    /// Identifies the sender of a call at the port for clients. A node that joins also calls this port, with a
+    /// certificate for which [`Certificate::is_node`] is true. It needs [`Access::is_admin`].
     ///
     /// # Errors
     /// [`Denied`] if the client is not known. The client gets the text.
@@ -103,5 +106,47 @@ impl Security {
             credentials,
             authenticator,
         }
+    }
+}
+
+/// A client that was known at the beginning of its call. Permissions can change during a stream, so each request checks
+/// the revision of the authenticator.
+pub(crate) struct Authenticated {
+    authenticator: Arc<dyn Authenticator>,
+    evidence: Evidence,
+    /// The last result, with the revision of the authenticator.
+    checked: Mutex<(u64, Arc<Access>)>,
+    pub identity: Identity,
+}
+
+impl Authenticated {
+    pub fn new(authenticator: Arc<dyn Authenticator>, evidence: Evidence) -> Result<Self, Denied> {
+        // Read the revision first, so that a concurrent change causes another check.
+        let revision = authenticator.revision();
+        let access = authenticator.client(&evidence)?;
+        Ok(Self {
+            authenticator,
+            evidence,
+            identity: access.identity.clone(),
+            checked: Mutex::new((revision, access)),
+        })
+    }
+
+    /// Its present permissions.
+    pub fn access(&self) -> Result<Arc<Access>, Denied> {
+        let (revision, mut checked) = (
+            self.authenticator.revision(),
+            self.checked.lock().unwrap_or_else(PoisonError::into_inner),
+        );
+        if checked.0 != revision {
+            let access = self.authenticator.client(&self.evidence)?;
+            if access.identity != self.identity {
+                return Err(Denied::Unauthenticated(
+                    "the identity has changed; repeat the call".to_owned(),
+                ));
+            }
+            *checked = (revision, access);
+        }
+        Ok(Arc::clone(&checked.1))
     }
 }

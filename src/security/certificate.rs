@@ -40,7 +40,7 @@ impl Certificate {
     }
 
     /// The common name of its subject, if it has exactly one.
-    #[cfg(feature = "api")]
+    #[cfg(feature = "node")]
     #[must_use]
     pub fn common_name(&self) -> Option<String> {
         let (_, parsed) = x509_parser::parse_x509_certificate(&self.der).ok()?;
@@ -49,14 +49,21 @@ impl Certificate {
         names.next().is_none().then(|| name.to_owned())
     }
 
-    /// The end of its validity, since the Unix epoch.
-    #[cfg(feature = "api")]
+    /// A text for users in the last 30 days of its validity, or in the last quarter if that is shorter. It changes once
+    /// a day. `now` counts from the Unix epoch.
+    #[cfg(feature = "node")]
     #[must_use]
-    pub fn expiry(&self) -> Option<std::time::Duration> {
+    pub fn expiry_warning(&self, now: std::time::Duration) -> Option<String> {
+        const DAY: i64 = 24 * 60 * 60;
         let (_, parsed) = x509_parser::parse_x509_certificate(&self.der).ok()?;
-        Some(std::time::Duration::from_secs(
-            parsed.validity().not_after.timestamp().try_into().ok()?,
-        ))
+        let (start, end) = (parsed.validity().not_before, parsed.validity().not_after);
+        let left = end.timestamp() - now.as_secs().cast_signed();
+        let state = match left {
+            ..0 => "has expired".to_owned(),
+            _ => format!("expires within {} d", left / DAY + 1),
+        };
+        let is_late = left < (30 * DAY).min((end.timestamp() - start.timestamp()) / 4);
+        is_late.then(|| format!("the certificate {} {state}, on {end}; renew it", parsed.subject()))
     }
 }
 

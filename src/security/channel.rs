@@ -28,7 +28,7 @@ impl Interceptor for Bearer {
 }
 
 /// Connects to `host:port`, with the settings that `configure` adds. The error is a text for users. With TLS 1.3, the
-/// other side refuses a certificate only after that; `failure` then has the reason.
+/// other side may refuse our certificate after this function returns; `failure` then has the reason.
 pub async fn connect(
     address: &str,
     credentials: &Credentials,

@@ -6,6 +6,9 @@ use std::sync::Arc;
 
 use super::{FileError, NODE_NAME_DEFAULT, Tls, file};
 
+/// The beginning of the tokens that kapu creates, so that scanners for secrets find them.
+pub const TOKEN_PREFIX: &str = "kapu_secret_";
+
 /// A bearer token. `Debug` does not show it.
 #[derive(Clone)]
 pub struct Token(Arc<str>);
@@ -93,6 +96,12 @@ impl Credentials {
     /// # Errors
     /// [`FileError`] if it cannot be read.
     pub fn with_token_file(self, path: &Path) -> Result<Self, FileError> {
+        if path.to_string_lossy().starts_with(TOKEN_PREFIX) {
+            return Err(FileError::new(
+                "the name of the token file".as_ref(),
+                "it is a token; give that in KAPU_TOKEN",
+            ));
+        }
         file::read(path)?;
         Ok(Self {
             token: Some(TokenSource::File(path.to_owned())),

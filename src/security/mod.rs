@@ -4,6 +4,8 @@
 //! and passes it with the token to its `Authenticator`. That returns the `Access` of the client: its identity and its
 //! permissions. SECURITY.md describes this for operators.
 //!
+//! All connections, also those without TLS, are a `Stream`, and `channel` opens those of clients and peers.
+//!
 //! All nodes trust each other completely, as Raft requires. Nothing here is replicated: each node reads its own files.
 
 #[cfg(feature = "node")]
@@ -24,11 +26,13 @@ pub use crate::types::Identity;
 #[cfg(feature = "node")]
 pub use access::{Access, Permission};
 #[cfg(feature = "api")]
-pub use access_list::{ADMIN, AccessList, TOKEN_PREFIX, hash_token};
+pub use access_list::{ADMIN, AccessList, hash_token};
+#[cfg(feature = "node")]
+pub(crate) use authenticator::Authenticated;
 #[cfg(feature = "node")]
 pub use authenticator::{Authenticator, Evidence, Security};
 pub use certificate::Certificate;
-pub use credentials::{Credentials, Token};
+pub use credentials::{Credentials, TOKEN_PREFIX, Token};
 pub use file::FileError;
 #[cfg(feature = "cli")]
 pub(crate) use file::read as read_file;

@@ -1,6 +1,7 @@
 //! A TCP connection, with or without TLS.
 //!
-//! Connections last for months. So the certificate of the other side is verified again after each reload.
+//! Connections last for months. So the certificate of the other side is verified again when the files change, and once
+//! a minute while `Tls::reload` is called.
 
 use std::io;
 use std::pin::Pin;
@@ -58,11 +59,22 @@ impl Stream {
         socket.set_nodelay(true)?;
         let Some(tls) = tls else { return Ok(Self::Plain(socket)) };
         tls.reload_for_connection();
-        let (verified, configs) = (tls.revision(), tls.configs());
+        // Read the revision first, so that a concurrent reload causes another check.
+        let verified = tls.revision();
+        let configs = tls.configs();
         let mut config = configs.client.clone();
         config.alpn_protocols = vec![protocol.into()];
         let handshake = TlsConnector::from(Arc::new(config)).connect(configs.trust.node_name.clone(), socket);
-        let stream = handshake.await.map_err(|error| failure.record(error))?.into();
+        let stream = TlsStream::from(handshake.await.map_err(|error| failure.record(error))?);
+        // rustls also accepts a wildcard, and a company may have given one to many machines.
+        let server = configs
+            .trust
+            .certificate(stream.get_ref().1.peer_certificates().unwrap_or_default());
+        if tls.connects_to_nodes() && !server.is_some_and(|server| server.is_node()) {
+            return Err(failure.record(io::Error::other(rustls::Error::from(
+                rustls::CertificateError::NotValidForName,
+            ))));
+        }
         Ok(Self::Tls(Box::new(Secured {
             stream,
             tls,

@@ -5,6 +5,9 @@
 //! addresses.
 
 mod configs;
+mod files;
+#[cfg(feature = "node")]
+mod revocations;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -15,7 +18,8 @@ use super::{Certificate, FileError};
 use crate::clock::{Clock as _, SystemClock};
 use crate::limits::CERTIFICATE_CHECK_INTERVAL;
 pub(super) use configs::explain;
-use configs::{Configs, Files, Role};
+use configs::{Configs, Role};
+use files::Files;
 
 /// The DNS name in the certificates of all nodes, unless another one is set.
 pub const NODE_NAME_DEFAULT: &str = "node.kapu.internal";
@@ -32,7 +36,7 @@ struct Shared {
     /// Open connections verify their certificates again when this changes.
     revision: AtomicU64,
     /// The number of the [`CERTIFICATE_CHECK_INTERVAL`] of the last reload.
-    interval: AtomicU64,
+    last_check_period: AtomicU64,
 }
 
 impl fmt::Debug for Tls {
@@ -67,15 +71,31 @@ impl Tls {
         Self::load_as(Role::Node, folder, node_name)
     }
 
+    /// Reads the files for the connection to a service registry at `host`.
+    ///
+    /// # Errors
+    /// As [`Tls::load`].
+    #[cfg(feature = "discovery")]
+    pub fn load_for_registry(folder: &Path, host: &str) -> Result<Self, FileError> {
+        Self::load_as(Role::RegistryClient, folder, host)
+    }
+
+    /// Whether the servers must be nodes.
+    pub(super) fn connects_to_nodes(&self) -> bool {
+        matches!(self.0.role, Role::Client | Role::Node)
+    }
+
     fn load_as(role: Role, folder: &Path, node_name: &str) -> Result<Self, FileError> {
         let configs = Configs::new(Files::read(folder)?, role, node_name)?;
+        #[cfg(feature = "node")]
+        revocations::check(&configs.files, &configs.files)?;
         Ok(Self(Arc::new(Shared {
             folder: folder.to_owned(),
             node_name: node_name.to_owned(),
             role,
             current: Arc::new(configs).into(),
             revision: AtomicU64::default(),
-            interval: AtomicU64::default(),
+            last_check_period: AtomicU64::default(),
         })))
     }
 
@@ -85,19 +105,41 @@ impl Tls {
     /// # Errors
     /// As for the first load. The old certificates stay in use.
     pub fn reload(&self) -> Result<bool, FileError> {
-        let shared = &*self.0;
-        let interval = SystemClock.now().as_secs() / CERTIFICATE_CHECK_INTERVAL.as_secs();
-        if shared.interval.swap(interval, Ordering::Relaxed) != interval {
-            shared.revision.fetch_add(1, Ordering::Release);
+        self.schedule_expiry_check();
+        let files = Files::read(&self.0.folder)?;
+        let parts = files.parts(&self.configs().files);
+        self.apply(files).inspect_err(|error| {
+            if parts.into_iter().any(|part| self.apply(part) == Ok(true)) {
+                tracing::warn!("the other new files are in use, except for {error}");
+            }
+        })
+    }
+
+    /// Makes open connections verify their certificates once in each [`CERTIFICATE_CHECK_INTERVAL`].
+    fn schedule_expiry_check(&self) {
+        let period = SystemClock.now().as_secs() / CERTIFICATE_CHECK_INTERVAL.as_secs();
+        if self.0.last_check_period.swap(period, Ordering::Relaxed) != period {
+            self.0.revision.fetch_add(1, Ordering::Release);
         }
-        let files = Files::read(&shared.folder)?;
-        if !files.replace(&self.configs().files)? {
+    }
+
+    fn apply(&self, files: Files) -> Result<bool, FileError> {
+        let (shared, old) = (&*self.0, self.configs());
+        if files == old.files {
             return Ok(false);
         }
         let configs = Configs::new(files, shared.role, &shared.node_name)?;
+        #[cfg(feature = "node")]
+        revocations::check(&configs.files, &old.files)?;
         *shared.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(configs);
         shared.revision.fetch_add(1, Ordering::Release);
         Ok(true)
+    }
+
+    /// The text of the revocation lists in use.
+    #[must_use]
+    pub fn revocation_lists(&self) -> Option<String> {
+        self.configs().files.revoked.clone()
     }
 
     /// The own certificate.
@@ -108,7 +150,7 @@ impl Tls {
 
     /// A client has no task that reloads its files, so it does that before it connects.
     pub(super) fn reload_for_connection(&self) {
-        if self.0.role == Role::Client
+        if self.0.role != Role::Node
             && let Err(error) = self.reload()
         {
             tracing::warn!("the old certificates stay in use: {error}");

@@ -13,12 +13,13 @@ use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
-use super::connection::{Connection, ConnectionState};
+use super::ConnectionState;
+use super::connection::Connection;
 use super::handshake::Handshakes;
 use super::slots::Slots;
 use crate::clock::{Clock as _, SystemClock};
 use crate::limits;
-use crate::security::{Security, Tls};
+use crate::security::Security;
 
 /// The pause after a failed accept. Usually there are no free descriptors, and the next attempt would fail too.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -32,18 +33,16 @@ pub fn descriptors_max() -> usize {
 }
 
 /// Which connections a port accepts.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Bounds {
     /// The maximum number of open connections.
     pub connections_max: usize,
     /// The time that a connection has to start.
     pub start_max: Duration,
-    /// Whether a connection has started only after [`ConnectionState::introduce`].
-    pub needs_introduction: bool,
     /// Whether this is the port for peers. With TLS, it accepts only the certificates of nodes.
     pub is_for_peers: bool,
-    /// The certificates, if the port requires TLS.
-    pub tls: Option<Tls>,
+    /// Its certificates and its authenticator.
+    pub security: Security,
 }
 
 impl Bounds {
@@ -52,16 +51,15 @@ impl Bounds {
         Self {
             connections_max,
             start_max: Duration::from_millis(limits::CONNECTION_START_MS),
-            needs_introduction: security.authenticator.is_some(),
+
             is_for_peers: false,
-            tls: security.credentials.tls.clone(),
+            security: security.clone(),
         }
     }
 
-    /// The bounds of the port for peers. It has few slots, so a connection without a valid frame is soon closed.
+    /// The bounds of the port for peers. It has few slots, so a connection without a call of a peer is soon closed.
     pub fn for_peers(connections_max: usize, security: &Security) -> Self {
         Self {
-            needs_introduction: true,
             is_for_peers: true,
             ..Self::for_clients(connections_max, security)
         }
@@ -70,7 +68,7 @@ impl Bounds {
 
 /// Accepts connections within `bounds`, until `accepted` is closed.
 pub async fn accept(listener: TcpListener, bounds: Bounds, accepted: mpsc::Sender<io::Result<Connection>>) {
-    let (max, reports) = (bounds.connections_max, Reports::default());
+    let (max, reports) = (bounds.connections_max, RareWarning::default());
     let (mut slots, handshakes) = (Slots::new(max), Arc::new(Handshakes::new(&bounds)));
     loop {
         let (socket, from) = match listener.accept().await {
@@ -93,11 +91,11 @@ pub async fn accept(listener: TcpListener, bounds: Bounds, accepted: mpsc::Sende
             continue;
         };
         let (state, mut deadline) = (ConnectionState::default(), SystemClock.sleep(bounds.start_max));
-        match bounds.needs_introduction {
+        match bounds.is_for_peers || bounds.security.authenticator.is_some() {
             true => deadline = slots.add_stranger(from.ip(), deadline),
             false => state.introduce(),
         }
-        let opening = Box::pin(Arc::clone(&handshakes).open(socket, from));
+        let opening = Box::pin(Arc::clone(&handshakes).open(socket, from, state.clone()));
         if accepted
             .send(Ok(Connection::new(opening, state, deadline, slot)))
             .await
@@ -110,11 +108,11 @@ pub async fn accept(listener: TcpListener, bounds: Bounds, accepted: mpsc::Sende
 
 /// Rate-limits one kind of warning, so that many connections do not fill the log.
 #[derive(Default)]
-pub struct Reports {
+pub struct RareWarning {
     last: Mutex<Option<Duration>>,
 }
 
-impl Reports {
+impl RareWarning {
     /// Logs a warning, or a debug line if the last warning is recent.
     pub fn warn(&self, message: std::fmt::Arguments<'_>) {
         let (now, mut last) = (

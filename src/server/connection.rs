@@ -1,75 +1,27 @@
-//! One accepted connection: its handshake, its deadline, and what its calls share.
+//! One accepted connection: its handshake, and its limits while the other side is not known.
 
 use std::io;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use http::header::{AUTHORIZATION, HeaderMap};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::transport::server::Connected;
 
-use crate::clock::BoxFuture;
+use super::ConnectionState;
+use crate::clock::{BoxFuture, Clock as _, SystemClock};
 use crate::limits;
-use crate::security::{Certificate, Evidence, Stream};
+use crate::security::Stream;
 
 /// The length of the HTTP/2 connection preface. A request of HTTP/1.1 is longer.
 const PREFACE_BYTES: usize = 24;
 /// An idle connection of HTTP/1.1 gets TCP probes at this interval, and is closed after that many without a reply.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const PROBES_MAX: u32 = 3;
-
-/// What all calls of one connection share. A service finds it in the extensions of a request.
-#[derive(Clone, Debug)]
-pub struct ConnectionState {
-    is_introduced: Arc<AtomicBool>,
-    waiters: Arc<Semaphore>,
-    /// Set by a TLS handshake.
-    certificate: Arc<OnceLock<Option<Certificate>>>,
-}
-
-impl Default for ConnectionState {
-    fn default() -> Self {
-        Self {
-            is_introduced: Arc::default(),
-            certificate: Arc::default(),
-            waiters: Arc::new(Semaphore::new(limits::CONNECTION_WAITERS_MAX)),
-        }
-    }
-}
-
-impl ConnectionState {
-    /// The state of the connection on which a request has arrived.
-    pub fn of(extensions: &http::Extensions) -> Self {
-        extensions.get().cloned().unwrap_or_default()
-    }
-
-    /// Whether the connection uses TLS.
-    pub fn has_tls(&self) -> bool {
-        self.certificate.get().is_some()
-    }
-
-    /// What the sender of a call with these headers has presented.
-    pub fn evidence(&self, headers: &HeaderMap) -> Evidence {
-        Evidence::new(self.certificate.get().cloned().flatten(), headers.get(AUTHORIZATION))
-    }
-
-    /// Records that a known client or peer uses the connection, so it may stay open.
-    pub fn introduce(&self) {
-        self.is_introduced.store(true, Ordering::Relaxed);
-    }
-
-    /// Counts a call that may wait without end, until the result is dropped. `None` at the limit.
-    pub fn add_waiter(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.waiters).try_acquire_owned().ok()
-    }
-}
 
 /// A connection that counts towards the limit of its port.
 ///
@@ -82,6 +34,10 @@ pub struct Connection {
     deadline: Option<BoxFuture<'static, ()>>,
     /// The number of bytes of the preface that have not been read yet.
     missing: usize,
+    /// The bytes that were read while the other side was not known.
+    stranger_bytes: usize,
+    /// Whether the next read of a stranger lets other tasks run first.
+    must_yield: bool,
     /// Whether it speaks HTTP/1.1, which has no pings, deadlines or cancellations. `None` before the first bytes.
     is_http1: Option<bool>,
     _slot: OwnedSemaphorePermit,
@@ -105,6 +61,8 @@ impl Connection {
             state,
             deadline: Some(deadline),
             missing: PREFACE_BYTES,
+            stranger_bytes: 0,
+            must_yield: false,
             is_http1: None,
             _slot: slot,
         }
@@ -113,22 +71,42 @@ impl Connection {
     /// Checks the deadline, and continues the handshake.
     fn poll_stream(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Stream>>> {
         if let Some(deadline) = &mut self.deadline {
-            if self.missing == 0 && self.state.is_introduced.load(Ordering::Relaxed) {
-                self.deadline = None;
+            if self.missing == 0 && self.state.is_known() {
+                (self.deadline, self.stranger_bytes) = (None, 0);
             } else if deadline.as_mut().poll(context).is_ready() {
                 (self.deadline, self.phase) = (None, Phase::Failed);
             }
         }
         if let Phase::Opening(opening) = &mut self.phase {
             self.phase = ready!(opening.as_mut().poll(context)).map_or(Phase::Failed, Phase::Open);
-            if let Phase::Open(stream @ Stream::Tls(_)) = &self.phase {
-                self.state.certificate.get_or_init(|| stream.certificate());
-            }
         }
         Poll::Ready(match &mut self.phase {
             Phase::Open(stream) => Ok(Pin::new(stream)),
             _ => Err(io::ErrorKind::ConnectionAborted.into()),
         })
+    }
+
+    /// Reads a few bytes, and lets the server answer them before the next read. Twelve bytes of HTTP/2 are a call that
+    /// takes kilobytes of memory, so one large read could start thousands of calls before the first one is refused.
+    fn poll_read_stranger(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        // A client whose token was removed becomes a stranger again.
+        self.deadline
+            .get_or_insert_with(|| SystemClock.sleep(Duration::from_millis(limits::CONNECTION_START_MS)));
+        if self.stranger_bytes > limits::STRANGER_BYTES_MAX || self.state.refusals() > limits::STRANGER_CALLS_MAX {
+            self.phase = Phase::Failed;
+        }
+        if std::mem::take(&mut self.must_yield) {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let mut part =
+            ReadBuf::new(buffer.initialize_unfilled_to(buffer.remaining().min(limits::STRANGER_READ_BYTES_MAX)));
+        ready!(ready!(self.poll_stream(context))?.poll_read(context, &mut part))?;
+        let length = part.filled().len();
+        buffer.advance(length);
+        self.stranger_bytes += length;
+        self.must_yield = true;
+        Poll::Ready(Ok(()))
     }
 
     /// Whether these bytes, which were just read, come from a client of HTTP/1.1 that has closed the connection since.
@@ -180,7 +158,10 @@ impl AsyncRead for Connection {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        let read = ready!(self.poll_stream(context))?.poll_read(context, buffer);
+        let read = match self.state.is_known() {
+            true => ready!(self.poll_stream(context))?.poll_read(context, buffer),
+            false => self.poll_read_stranger(context, buffer),
+        };
         if self.is_abandoned(&buffer.filled()[before..]) {
             buffer.set_filled(before);
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));

@@ -15,41 +15,47 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
-use super::accept::{Bounds, Reports};
+use super::ConnectionState;
+use super::accept::{Bounds, RareWarning};
 use crate::limits;
-use crate::security::{Stream, Tls};
+use crate::security::{Authenticated, Evidence, Security, Stream};
 
 /// The first byte of TLS.
 const HANDSHAKE_RECORD: u8 = 22;
 
 pub struct Handshakes {
-    tls: Option<Tls>,
+    security: Security,
     is_for_peers: bool,
     turns: Semaphore,
-    reports: Reports,
+    reports: RareWarning,
 }
 
 impl Handshakes {
     pub fn new(bounds: &Bounds) -> Self {
         Self {
-            tls: bounds.tls.clone(),
+            security: bounds.security.clone(),
             is_for_peers: bounds.is_for_peers,
             turns: Semaphore::new(limits::HANDSHAKES_MAX),
-            reports: Reports::default(),
+            reports: RareWarning::default(),
         }
     }
 
     /// Makes a new connection ready for HTTP. The caller limits the time.
-    pub async fn open(self: Arc<Self>, socket: TcpStream, from: SocketAddr) -> io::Result<Stream> {
+    pub async fn open(
+        self: Arc<Self>,
+        socket: TcpStream,
+        from: SocketAddr,
+        state: ConnectionState,
+    ) -> io::Result<Stream> {
         // Without this, small replies would wait for the acknowledgement of earlier ones.
         socket.set_nodelay(true)?;
-        let Some(tls) = self.tls.clone() else {
+        let Some(tls) = self.security.credentials.tls.clone() else {
             return Ok(Stream::Plain(socket));
         };
         let mut first = [HANDSHAKE_RECORD];
         socket.peek(&mut first).await?;
         if first != [HANDSHAKE_RECORD] && !self.is_for_peers {
-            // Each call is refused, with a reason that this client can read.
+            // This lets `api/port.rs` reply with a readable error, and serve `--open-probes`.
             return Ok(Stream::Plain(socket));
         }
         match Box::pin(self.in_turns(Stream::accept(socket, tls))).await {
@@ -59,7 +65,16 @@ impl Handshakes {
                 ));
                 Err(io::ErrorKind::PermissionDenied.into())
             }
-            Ok(stream) => Ok(stream),
+            Ok(stream) => {
+                state.set_tls(stream.certificate());
+                // A client may connect long before its first call.
+                if let Some(authenticator) = self.security.authenticator.clone().filter(|_| !self.is_for_peers)
+                    && let Ok(client) = Authenticated::new(authenticator, Evidence::new(stream.certificate(), None))
+                {
+                    state.introduce_client(Arc::new(client));
+                }
+                Ok(stream)
+            }
             Err((error, mut socket)) => {
                 if error.kind() == io::ErrorKind::PermissionDenied {
                     self.reports.warn(format_args!("TLS with {from} has failed: {error}"));

@@ -4,6 +4,7 @@ mod accept;
 mod connection;
 mod handshake;
 mod slots;
+mod state;
 #[cfg(test)]
 mod tests;
 
@@ -19,16 +20,21 @@ use tonic::transport::Server;
 
 use crate::clock::{BoxFuture, Clock as _, SystemClock};
 use crate::env::NetworkError;
+use crate::limits;
 use crate::security::channel::describe;
-pub use accept::{Bounds, Reports, descriptors_max};
-pub use connection::ConnectionState;
+pub use accept::{Bounds, RareWarning, descriptors_max};
+pub use state::ConnectionState;
 
 /// How long open connections may take to close when the listener stops.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 
 /// Binds a listener, so that a port in use is reported before connections are served.
 pub async fn bind(address: &str) -> Result<TcpListener, NetworkError> {
-    TcpListener::bind(address).await.map_err(|error| NetworkError::Listen {
+    let listener = TcpListener::bind(address).await.and_then(|listener| {
+        rustix::net::listen(&listener, limits::LISTEN_BACKLOG)?;
+        Ok(listener)
+    });
+    listener.map_err(|error| NetworkError::Listen {
         address: address.to_owned(),
         reason: error.to_string(),
     })

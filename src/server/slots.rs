@@ -1,7 +1,7 @@
 //! The places for the connections of one port.
 //!
-//! A *stranger* is a connection that is not authenticated yet. Strangers must not keep nodes and clients out. So a full
-//! port closes a stranger, from the address that has the most.
+//! A *stranger* is a connection that is not authenticated yet. One machine with many of them must not keep others out.
+//! So a full port closes a stranger, from the address that has the most.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -45,7 +45,8 @@ impl Slots {
         }
     }
 
-    /// Returns a deadline that ends early if the slot is needed. The connection is a stranger until it drops that.
+    /// Returns a deadline that ends early if the slot is needed. The connection can be evicted until it drops the
+    /// returned future.
     pub fn add_stranger(&mut self, from: IpAddr, deadline: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         while self
             .strangers

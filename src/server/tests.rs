@@ -20,14 +20,14 @@ async fn stays_open(stream: &mut TcpStream) -> bool {
 /// Symptom: idle connections took all slots of the port for peers, and a cluster had no leader after a restart of its
 /// nodes.
 #[tokio::test]
-async fn a_connection_to_the_port_for_peers_must_bring_a_frame() {
+async fn a_connection_to_the_port_for_peers_must_make_a_call() {
     for is_for_peers in [false, true] {
         let listener = bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (accepted, mut connections) = mpsc::channel(8);
         let bounds = Bounds {
             start_max: Duration::from_millis(50),
-            needs_introduction: is_for_peers,
+            is_for_peers,
             ..Bounds::for_clients(2, &Security::default())
         };
         TokioSpawn.spawn("accept", Box::pin(accept::accept(listener, bounds, accepted)));

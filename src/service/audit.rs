@@ -1,6 +1,6 @@
 //! The lines of the audit log about locks.
 
-use crate::audit::record;
+use crate::audit::{NOW, record};
 use crate::lock::{Event, EventKind, Table};
 use crate::types::PartitionId;
 
@@ -19,14 +19,15 @@ pub fn event(partition: PartitionId, at_ms: u64, event: &Event, sender: &str) {
         owner = %event.owner,
         fencing_token = event.fencing_token.0,
         partition = partition.0,
-        forced_by
+        forced_by,
+        info = Some(event.info.as_str()).filter(|info| event.kind == EventKind::Granted && !info.is_empty())
     );
 }
 
 /// Records that the table comes from saved rows. If they are the snapshot of another node, lines are missing here.
-pub fn restored(partition: PartitionId, at_ms: u64, table: &Table) {
+pub fn restored(partition: PartitionId, table: &Table) {
     record!(
-        at_ms,
+        NOW,
         "restored",
         partition = partition.0,
         last_fencing_token = table.last_token().0

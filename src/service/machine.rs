@@ -127,8 +127,8 @@ impl Drop for LockMachine {
 
 impl StateMachine for LockMachine {
     fn advance(&mut self, now: LogTime, out: &mut Outbox) {
-        if out.at_ms() > 0 && std::mem::take(&mut self.is_restored) {
-            audit::restored(self.partition, out.at_ms(), &self.table);
+        if std::mem::take(&mut self.is_restored) {
+            audit::restored(self.partition, &self.table);
         }
         self.table.keep_events(out.keeps_events() || crate::audit::is_enabled());
         self.table.advance(now);
@@ -143,7 +143,7 @@ impl StateMachine for LockMachine {
                     Some(outcome) => out.answer(ticket, outcome),
                     None => out.wait(ticket, bytes),
                 }
-                self.finish(command.sender(), out);
+                self.finish(command.identity(), out);
             }
             Ok(Logged::Succession(succession)) => {
                 self.table.succeed(now, &succession);

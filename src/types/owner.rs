@@ -78,8 +78,7 @@ impl Owner {
         self.parts().0
     }
 
-    /// The name of the identity. Replies to clients do not contain it.
-    #[doc(hidden)]
+    /// The name of the identity. Only the owner of a `Holder` has one, in a cluster with authentication.
     #[must_use]
     pub fn identity(&self) -> &str {
         match self.parts().1 {

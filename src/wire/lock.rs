@@ -52,7 +52,7 @@ pub fn encode_succession(succession: &Succession) -> Bytes {
 #[must_use]
 pub fn encode_command(command: &Command) -> Bytes {
     let resource = || Value::Bytes(command.resource().as_str().as_bytes());
-    let sender = (14, Value::Bytes(command.sender().as_bytes()));
+    let sender = (14, Value::Bytes(command.identity().as_bytes()));
     match command {
         Command::Lock(wanted) => encode_lock(wanted, sender),
         Command::Leave { owner, acquisition, .. } => writer::message(&[

@@ -5,7 +5,7 @@ use super::lock::permits_to_part;
 use super::{DecodeError, pb};
 use crate::error::RequestError;
 use crate::lock::{Bookmark, Event, EventKind, ForcedRelease, Holder, Listed, Outcome, WatchedEvent};
-use crate::types::{ClusterId, FencingToken, Index, Info, Owner, Resource, Revision, Term, check_permits};
+use crate::types::{ClusterId, FencingToken, Identity, Index, Info, Owner, Resource, Revision, Term, check_permits};
 use pb::lock_event::Kind;
 use pb::pipeline_reply::Result as PbResult;
 
@@ -167,6 +167,7 @@ fn encode_wanted((hold, waiters): &(usize, u64)) -> pb::Wanted {
 fn with_holder(holder: &Holder, reply: pb::LockReply) -> pb::LockReply {
     pb::LockReply {
         owner: holder.owner.as_bytes().to_vec().into(),
+        identity: holder.owner.identity().to_owned(),
         info: holder.info.as_str().to_owned(),
         fencing_token: holder.fencing_token.0,
         held_for_ms: holder.held_for_ms,
@@ -187,6 +188,7 @@ fn encode_item(item: &Listed) -> pb::ListItem {
         resource: resource.as_str().to_owned(),
         number: *number,
         owner: holder.owner.as_bytes().to_vec().into(),
+        identity: holder.owner.identity().to_owned(),
         info: holder.info.as_str().to_owned(),
         fencing_token: holder.fencing_token.0,
         held_for_ms: holder.held_for_ms,
@@ -287,7 +289,7 @@ pub fn outcome_from_reply(reply: &pb::LockReply) -> Result<Outcome, DecodeError>
     };
     let holder = || {
         Ok::<_, DecodeError>(Holder {
-            owner: Owner::new(&reply.owner)?,
+            owner: Owner::of(&Identity::new(&reply.identity)?, &reply.owner)?,
             info: Info::new(&reply.info)?,
             fencing_token: fencing_token()?,
             held_for_ms: reply.held_for_ms,
@@ -356,7 +358,7 @@ fn decode_kept_alive(reply: &pb::KeptAlive) -> Outcome {
 
 fn decode_item(item: &pb::ListItem) -> Result<Listed, DecodeError> {
     let holder = Holder {
-        owner: Owner::new(&item.owner)?,
+        owner: Owner::of(&Identity::new(&item.identity)?, &item.owner)?,
         info: Info::new(&item.info)?,
         fencing_token: FencingToken(item.fencing_token),
         held_for_ms: item.held_for_ms,

@@ -163,7 +163,7 @@ pub const fn timeout_of(request: &pb::PipelineRequest) -> Duration {
 /// continues.
 pub fn decode_request(request: pb::PipelineRequest) -> (u64, Result<Request, InvalidInput>) {
     let operation = request.operation.ok_or(InvalidInput::NoOperation);
-    let decode = |operation| Ok(decode_operation(operation)?.sent_by(&Identity::new(&request.identity)?));
+    let decode = |operation| Ok(decode_operation(operation)?.with_identity(&Identity::new(&request.identity)?));
     (request.id, operation.and_then(decode))
 }
 
@@ -214,7 +214,7 @@ pub fn encode_request(id: u64, request: &Request, timeout: Duration) -> pb::Pipe
         cluster_id: 0,
         forward: false,
         identity: match request {
-            Request::Command(command) => command.sender().to_owned(),
+            Request::Command(command) => command.identity().to_owned(),
             Request::Query(_) | Request::Watch(_) => String::new(),
         },
         timeout_ms: match timeout {

@@ -9,7 +9,7 @@ use super::{DecodeError, check_limit, pb};
 use crate::hlc::Hlc;
 use crate::limits;
 use crate::raft::{FollowerStatus, Membership, Role};
-use crate::status::{NodeInfo, NodeStatus, PartitionStatus};
+use crate::status::{NodeInfo, NodeStatus, PartitionStatus, SecurityStatus};
 use crate::types::{ClusterId, FeatureLevel, Index, NodeId, PartitionId, Term};
 
 const ROLES: [Role; 4] = [Role::Follower, Role::PreCandidate, Role::Candidate, Role::Leader];
@@ -33,6 +33,8 @@ pub fn encode_status(status: NodeStatus) -> pb::StatusReply {
         cluster_id: status.cluster_id.0,
         predecessors: status.predecessors.iter().map(|cluster| cluster.0).collect(),
         waits_for: status.waits_for,
+        security_hash: status.security.hash,
+        security_warning: status.security.warning,
         map_revision: status.map_revision,
         level: status.level.0,
         system: status.system.as_ref().map(encode_partition),
@@ -124,6 +126,10 @@ pub fn decode_status(reply: pb::StatusReply) -> Result<NodeStatus, DecodeError> 
             .collect(),
         state_bytes_max: reply.state_bytes_max,
         waits_for: reply.waits_for,
+        security: SecurityStatus {
+            hash: reply.security_hash,
+            warning: reply.security_warning,
+        },
         predecessors: reply
             .predecessors
             .into_iter()

@@ -1,5 +1,7 @@
 """Walks through tests/entry-points.txt with each kind of client that must not get in."""
 
+import itertools
+
 import grpc
 import pytest
 import requests
@@ -32,10 +34,11 @@ for file in descriptor_pb2.FileDescriptorSet.FromString((ROOT / "proto/generated
 def knock(node, user, ports=("clients", "peers")):
     """All kinds of replies that a user gets."""
     replies = set()
-    for wanted in ports:
+    # A node closes a connection after a few refusals.
+    for wanted, first in itertools.product(ports, range(0, len(ENTRY_POINTS), 8)):
         address = node.address if wanted == "clients" else node.peer_address
         with user.channel(address) as channel, requests.Session() as session:
-            for _, protocol, path in (entry for entry in ENTRY_POINTS if entry[0] == wanted):
+            for _, protocol, path in (entry for entry in ENTRY_POINTS[first : first + 8] if entry[0] == wanted):
                 # The port for peers speaks only HTTP/2.
                 if protocol == "grpc" or wanted == "peers":
                     call = channel.stream_stream(path)(iter([b""]), timeout=TIMEOUT, metadata=user.metadata)

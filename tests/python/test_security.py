@@ -5,6 +5,7 @@ import queue
 import shutil
 import socket
 import ssl
+import subprocess
 
 import grpc
 import pytest
@@ -40,6 +41,7 @@ def test_holds_belong_to_identities_and_all_nodes_record_them(secure, name, thre
     ann, bob = secure.with_certificate("ann", f'use = ["{name}"]'), secure.with_token("bob", f'use = ["{name}"]')
     first = ann.post(node, "/v1/lock", **hold, ttl_ms=LONG_MS).json()["fencing_token"]
     assert bob.post(node, "/v1/unlock", **hold).status_code == 409
+    assert node.holder(name)["identity"] == "ann" and "same of ann" in bob.run(node, "list", name)
     with pipeline(node, bob) as ask:
         assert "INVALID_OWNER" in str(ask(unlock={"resource": name, "owner": b"same"}, identity="ann"))
     assert "`force`" in bob.run(node, "force-release", name, "--token", first, code=77)
@@ -103,6 +105,9 @@ def test_a_revocation_reaches_open_streams(secure):
         assert ask(get={"resource": "a"}).HasField("reply")
         secure.access.write_text(before)
         poll(lambda: ask(get={"resource": "a"}).failure.code == lock_pb2.Failure.CODE_UNAUTHENTICATED)
+        # Symptom: the connections of a removed token stayed open, and filled the port.
+        with pytest.raises(grpc.RpcError, match="UNAVAILABLE"):
+            poll(lambda: not ask(get={"resource": "a"}))
     with pipeline(node, holder) as ask:
         assert ask(get={"resource": "a"}).HasField("reply")
         kapu("certs", "revoke", secure.certs, "stolen")
@@ -147,11 +152,10 @@ def test_wrong_files_are_refused_and_logs_have_no_secrets(tmp_path):
         assert serves_its_file()
         flags = ["--endpoints", node.url, "--tls-dir", user.folder, "--token-file", tmp_path / "user.token"]
         output = kapu("try-lock", "a", *flags, RUST_LOG="trace") + user.run(node, "status") + user.run(node, "--help")
-        kapu("certs", "node", cluster.certs, "node-1", "--hosts", "127.0.0.1", "--valid", "2d")
+        kapu("certs", "node", cluster.certs, "node-1", "--hosts", "127.0.0.1", "--valid", "10m")
         poll(serves_its_file)
-        node.logs("expires within 2 d")
-        (node.tls_dir / "ca.crl").unlink()
-        node.logs("it has disappeared")
+        node.logs("expires within 1 d")
+        assert "refused a new file" in user.run(node, "status", "--check", code=1)
         probes = [node.send_once("GET", path, cert=None) for path in ("/livez", "/readyz", "/v1/status")]
         assert [(probe.status_code, bool(probe.text)) for probe in probes] == [(200, False), (200, False), (401, True)]
     for secret in user.token[-32:], (cluster.admin.folder / "tls.key").read_text().splitlines()[2]:
@@ -167,6 +171,7 @@ def test_one_node_with_old_files_does_not_stop_a_client(tmp_path):
     with cluster:
         poll(lambda: set(leader.status()["leaders"]) == {1})
         User(cluster.certs / "new").run(leader, "try-lock", "a", code=77)
+        assert "differ in their access file" in cluster.admin.run(leader, "status", "--check", code=1)
         kapu("try-lock", "a", "--endpoints", ",".join(cluster.addresses), "--tls-dir", cluster.certs / "new")
 
 
@@ -183,3 +188,66 @@ def test_open_ports_need_the_flag_insecure(tmp_path):
 
 def test_dev_runs_with_tls_and_json():
     assert "held" in kapu("dev", "--tls", "--peer-protocol", "rest", "--", "kapu", "lock", "a", "--", "echo", "held")
+
+
+def test_a_lost_permission_ends_waits_and_watches_but_no_other_holds(secure, name, threads):
+    """Symptoms: the refused waiter stayed in line, and its lease got the lock. No hold of a keep-alive was renewed."""
+    node, user = secure.follower(), secure.with_certificate("reduced", f'use = ["{name}", "kept"]')
+    holds = [{"resource": each} for each in ("kept", f"{name}/held")]
+    for hold in holds:
+        hold["fencing_token"] = user.post(node, "/v1/lock", **hold, owner="x", ttl_ms=LONG_MS).json()["fencing_token"]
+    node.post("/v1/lock", resource=name, owner="x", ttl_ms=LONG_MS)
+    watch = node.send("GET", "/v1/watch", params={"prefix": name}, stream=True, **user.options)
+    with user.channel(node.address) as channel:
+        lease = lease_pb2_grpc.LeaseStub(channel).LeaseGrant(lease_pb2.LeaseGrantRequest(TTL=600)).ID
+        waiting = threads.submit(LockStub(channel).Lock, etcd_lock.LockRequest(name=name.encode(), lease=lease))
+        poll(lambda: node.waiters(name))
+        secure.access.write_text(secure.access.read_text().replace(f'"{name}", ', ""))
+        poll(lambda: user.post(node, "/v1/unlock", resource=name, owner="y").status_code == 403)
+        node.post("/v1/lock", resource=f"{name}/secret", owner="x", ttl_ms=1)
+        assert "forbidden" in watch.text and "secret" not in watch.text
+        assert waiting.exception().code() == grpc.StatusCode.PERMISSION_DENIED
+    poll(lambda: not node.waiters(name))
+    assert user.post(node, "/v1/keep-alive", holds=holds, ttl_ms=LONG_MS).ok
+
+
+def test_no_wrong_file_undoes_or_delays_a_revocation(tmp_path):
+    kapu("certs", "init", tmp_path / "other", "--nodes", "a")
+    with SecureCluster(tmp_path, []) as cluster:
+        node, user = cluster.nodes[0], cluster.with_certificate("user")
+        revoked, key, ca = node.tls_dir / "ca.crl", node.tls_dir / "tls.key", cluster.certs / "ca.crt"
+        old_list, old_key = revoked.read_text(), key.read_text()
+        ca.write_text((tmp_path / "other/ca.crt").read_text() + ca.read_text())
+        key.write_text("wrong")
+        kapu("certs", "revoke", cluster.certs, "user")
+        node.logs("the other new files are in use")
+        key.write_text(old_key)
+        for text, reason in [
+            (old_list, "older than the one in use"),
+            (old_list + revoked.read_text(), "two lists"),
+            ((tmp_path / "other/ca.crl").read_text(), "not in ca.crt"),
+        ]:
+            revoked.write_text(text)
+            node.logs(reason)
+            assert "CertificateRevoked" in user.run(node, "status", code=77)
+
+
+@pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
+def test_a_wildcard_is_no_node(tmp_path):
+    cluster = SecureCluster(tmp_path, ["--tls-node-name", "impostor"])
+    request = "openssl req -x509 -newkey ed25519 -nodes -keyout node-1/tls.key -out node-1/tls.crt -subj /CN=a -CA ca.crt"
+    request += " -CAkey ca.key -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:impostor,DNS:*.kapu.internal"
+    subprocess.run(f"{request},IP:127.0.0.1".split(), cwd=cluster.certs, check=True)
+    with cluster:
+        cluster.admin.run(cluster.nodes[0], "status", "--tls-node-name", "impostor")
+        assert "wildcard" in cluster.admin.run(cluster.nodes[0], "status", code=77)
+
+
+def test_a_stranger_gets_only_a_few_replies(secure):
+    """Symptom: 500 connections with 4,000 tiny calls each took 4.7 GB, and the leader was replaced."""
+    received = b""
+    with socket.create_connection(secure.addresses[0].split(":")) as stranger, contextlib.suppress(ConnectionError):
+        stranger.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n" * 1000)
+        while more := stranger.recv(65536):
+            received += more
+    assert received.count(b"401 Unauthorized") < 30

@@ -88,7 +88,11 @@ pub fn decoders(frames: &[Bytes]) -> Vec<Decoder> {
             vec![certificate.to_vec().into()],
             |bytes| {
                 let certificate = Certificate::new(bytes, NODE_NAME_DEFAULT);
-                certificate.common_name().and_then(|_| certificate.expiry()).is_some() && certificate.is_node()
+                certificate
+                    .common_name()
+                    .and_then(|_| certificate.expiry_warning(std::time::Duration::from_secs(1 << 40)))
+                    .is_some()
+                    && certificate.is_node()
             },
         ),
         decoder("security: command with an identity", 32, vec![command], |bytes| {

@@ -192,6 +192,9 @@ pub struct LockReply {
     /// With WATCHED and COMPACTED.
     #[prost(message, optional, boxed, tag = "13")]
     pub watched: ::core::option::Option<::prost::alloc::boxed::Box<Watched>>,
+    /// The identity that has taken the lock as `owner`; empty without authentication.
+    #[prost(string, tag = "14")]
+    pub identity: ::prost::alloc::string::String,
 }
 /// The holds of a KeepAlive request that need attention, by their positions in the request.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -342,6 +345,9 @@ pub struct ListItem {
     /// As in LockRequest.
     #[prost(uint32, tag = "9")]
     pub permits: u32,
+    /// As in LockReply.
+    #[prost(string, tag = "10")]
+    pub identity: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PipelineRequest {
@@ -2025,6 +2031,12 @@ pub struct StatusReply {
     /// A text for users: why the node does not take part in its cluster, or not completely. Empty if all is well.
     #[prost(string, tag = "22")]
     pub waits_for: ::prost::alloc::string::String,
+    /// A hash of the access file and the revocation lists in use. It should be equal on all nodes.
+    #[prost(fixed64, tag = "23")]
+    pub security_hash: u64,
+    /// A text for users, if the node has refused a new file, or if its certificate ends soon.
+    #[prost(string, tag = "24")]
+    pub security_warning: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeInfo {

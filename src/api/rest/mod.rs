@@ -20,6 +20,7 @@ use axum::routing::{any, get};
 use axum::{Extension, Router};
 use serde::Serialize;
 use utoipa::OpenApi;
+use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -40,6 +41,7 @@ type Node = Extension<Entrance>;
             cluster in the header `kapu-cluster`, so that nodes of other clusters refuse the call. The header \
             `kapu-leader-address` of a reply names the node that answers faster. The limits of texts count bytes of UTF-8."
     ),
+    security((), ("token" = [])),
     components(schemas(Problem, watch::LockEvent))
 )]
 struct Description;
@@ -57,6 +59,11 @@ pub fn router() -> Router {
         .routes(routes!(cluster::status))
         .split_for_parts();
     problem::describe(&mut description);
+    let token = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
+    description
+        .components
+        .get_or_insert_default()
+        .add_security_scheme("token", token);
     let description = serde_json::to_value(description).expect("the description is JSON");
     let description = Arc::new(description);
     router

@@ -17,6 +17,9 @@ use crate::types::{Resource, check_prefix};
 pub struct Holder {
     /// In hexadecimal if it is not a printable text.
     owner: String,
+    /// The identity of the client; missing without authentication.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    identity: String,
     info: String,
     /// Zero for a waiter.
     fencing_token: u64,
@@ -30,6 +33,7 @@ impl From<lock::Holder> for Holder {
     fn from(holder: lock::Holder) -> Self {
         Self {
             owner: holder.owner.to_string(),
+            identity: holder.owner.identity().to_owned(),
             info: holder.info.to_string(),
             fencing_token: holder.fencing_token.0,
             held_for_ms: holder.held_for_ms,

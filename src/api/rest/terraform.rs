@@ -49,7 +49,7 @@ pub async fn answer(
         }
         // Some versions of `terraform force-unlock` do not send the id. The lock may belong to a later run by now.
         "UNLOCK" if body.is_empty() => {
-            let detail = format!("the call names no lock ID; use `kapu unlock {resource} --owner ID`");
+            let detail = format!("the call names no lock ID; use `kapu get {resource}` and `kapu force-release`");
             return Err(Problem::new(Kind::InvalidInput, detail));
         }
         "UNLOCK" => {

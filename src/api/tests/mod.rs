@@ -132,6 +132,7 @@ struct Served {
 fn options() -> Options {
     Options {
         open_probes: false,
+        security_status: watch::channel(SecurityStatus::default()).1,
         reflection: true,
         spawn: Arc::new(TokioSpawn),
         seed: 1,

@@ -8,8 +8,10 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, date_time_ymd,
 };
-use rustls::pki_types::ServerName;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName};
 use serde::{Deserialize, Serialize};
+use x509_parser::parse_x509_certificate;
 
 use super::files::{at, replace};
 use crate::cli::exit::{Exit, Failure};
@@ -69,7 +71,16 @@ impl Authority {
         lock.lock().map_err(at(&key_path))?;
         let key =
             KeyPair::from_pem(&read_file(&key_path)?).map_err(|_| FileError::new(&key_path, "it is not a key"))?;
-        let issuer = Issuer::from_ca_cert_pem(&read_file(&ca_path)?, key).map_err(at(&ca_path))?;
+        // While a CA is replaced, the file has both certificates.
+        let has_key = |der: &CertificateDer<'_>| {
+            parse_x509_certificate(der)
+                .is_ok_and(|(_, ca)| ca.public_key().subject_public_key.data == key.public_key_raw())
+        };
+        let own = CertificateDer::pem_slice_iter(read_file(&ca_path)?.as_bytes())
+            .flatten()
+            .find(has_key);
+        let own = own.ok_or_else(|| FileError::new(&ca_path, "it has no certificate for ca.key"))?;
+        let issuer = Issuer::from_ca_cert_der(&own, key).map_err(at(&ca_path))?;
         Ok(Self {
             folder: folder.to_owned(),
             issuer,
@@ -116,7 +127,11 @@ impl Authority {
         });
         self.save(&records)?;
         for shared in [Tls::CA, Tls::REVOKED] {
-            replace(&folder.join(shared), &read_file(&self.folder.join(shared))?)?;
+            let (path, text) = (folder.join(shared), read_file(&self.folder.join(shared))?);
+            // An operator may have appended the file of another CA.
+            if !read_file(&path).is_ok_and(|old| old.contains(&text)) {
+                replace(&path, &text)?;
+            }
         }
         replace(&folder.join(Tls::KEY), &key.serialize_pem())?;
         replace(&folder.join(Tls::CERTIFICATE), &certificate.pem())?;

@@ -18,6 +18,7 @@ use authority::Authority;
 pub const ACCESS_FILE: &str = "access.toml";
 const ACCESS: &str = r#"# For `kapu serve --access`; the same on all nodes. A change needs no restart.
 # One table for each identity: the common name of its certificate, or any name for tokens.
+# A name with dots needs quotes: ["app.example.com"].
 # see, use and force are lists of prefixes of lock names; "" means all locks.
 
 [admin]
@@ -102,7 +103,7 @@ pub fn run(command: CertsCommand, node_name: &str) -> Result<Exit, Failure> {
         CertsCommand::Node { subject, mut hosts } => {
             hosts.push(node_name.to_owned());
             format!(
-                "Copy the files in {} to the --tls-dir of the node.",
+                "Copy the files in {} to the --tls-dir of the node. It also needs the --access of the other nodes.",
                 issue(&subject, &hosts)?
             )
         }
@@ -144,6 +145,15 @@ pub fn init(folder: &Path, hosts: &[String], node_name: &str, valid: Duration) -
 /// [`Failure`] if the file exists, or cannot be written.
 pub fn token(path: &Path) -> Result<Exit, Failure> {
     let token = Token::new(&format!("{TOKEN_PREFIX}{}", hex::encode(random_bytes::<32>()?)));
+    if path.exists() {
+        return Err(Failure::new(
+            Exit::Usage,
+            format_args!(
+                "{} exists; write the token to a new file, and rename it when all nodes have its hash",
+                path.display()
+            ),
+        ));
+    }
     files::create_secret(path, &format!("{}\n", token.secret()))?;
     note(format_args!(
         "give {} to the client as KAPU_TOKEN_FILE, and add the printed line to its table in the access file",

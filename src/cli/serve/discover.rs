@@ -32,10 +32,35 @@ const KEY_BYTES_MIN: usize = 16;
 /// Methods of discovery, each with its text.
 pub struct Methods(Vec<(String, Box<dyn Discovery>)>);
 
-/// The kind of a method and its target. `None` for a plain address, also if its host is called `dns`.
-pub fn split(text: &str) -> Option<(&str, &str)> {
-    let (kind, target) = text.split_once(':')?;
-    (["dns", "srv", "multicast", "etcd"].contains(&kind) && target.parse::<u16>().is_err()).then_some((kind, target))
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    Address,
+    Dns,
+    Srv,
+    Multicast,
+    Etcd,
+    Unknown,
+}
+
+impl Kind {
+    /// The kind of a method, and its target. `dns:2070` is a plain address.
+    pub fn split(text: &str) -> (Self, &str) {
+        let Some((kind, target)) = text.split_once(':').filter(|(_, rest)| rest.parse::<u16>().is_err()) else {
+            return (Self::Address, text);
+        };
+        match kind {
+            "dns" => (Self::Dns, target),
+            "srv" => (Self::Srv, target),
+            "multicast" => (Self::Multicast, target),
+            "etcd" => (Self::Etcd, target),
+            _ if kind.starts_with('[') || target.starts_with("//") => (Self::Address, text),
+            _ => (Self::Unknown, text),
+        }
+    }
+
+    const fn announces(self) -> bool {
+        matches!(self, Self::Multicast | Self::Etcd)
+    }
 }
 
 impl Methods {
@@ -72,10 +97,10 @@ impl Methods {
             .zip(join_all(self.0.iter().map(|(_, method)| find(&**method))).await)
         {
             match found {
-                Ok(found) if found.is_empty() => {
-                    reasons.push(format!("{text} finds no node; running nodes need --announce"))
-                }
-                Ok(found) => addresses.extend(found.into_iter().filter(|address| check_address("", address).is_ok())),
+                Ok(found) if found.is_empty() => reasons.push(format!(
+                    "{text} finds no node of {wanted}; check --cluster, and --announce of its nodes"
+                )),
+                Ok(found) => addresses.extend(found),
                 Err(error) => reasons.push(format!("{text}: {error}")),
             }
         }
@@ -102,6 +127,7 @@ impl Methods {
                 all.join("; ")
             ));
         }
+        reasons.truncate(limits::CLIENT_ENDPOINTS_MAX);
         let (cluster, mut members) = clusters.pop_first().ok_or_else(|| reasons.join("; "))?;
         members.truncate(limits::CLIENT_ENDPOINTS_MAX);
         Ok((cluster, members))
@@ -118,6 +144,7 @@ async fn find(method: &dyn Discovery) -> io::Result<Vec<String>> {
 
 /// The status of the node that has `address` as either of its two ports.
 async fn status_at(address: &str, credentials: &Credentials) -> Result<NodeStatus, String> {
+    check_address("the address", address).map_err(|_| "it is not host:port")?;
     let calls = [GrpcCaller::new, GrpcCaller::between_nodes]
         .map(|new| new(Arc::new(SystemClock), Arc::new(TokioSpawn), credentials.clone()).status(address, TIMEOUT));
     let [as_client, as_peer] = calls;
@@ -142,38 +169,44 @@ fn check_member(status: NodeStatus, wanted: &str) -> Result<NodeStatus, String> 
 }
 
 fn method(text: &str, config: &ServeConfig) -> Result<Box<dyn Discovery>, Failure> {
-    let (kind, target) = split(text).unwrap_or(("", text));
-    if kind != "srv" {
+    let (kind, target) = Kind::split(text);
+    if !matches!(kind, Kind::Srv | Kind::Unknown) {
         check_address("the address to search at", target)?;
     }
-    if matches!(kind, "multicast" | "etcd") && config.cluster_id.is_some() {
+    if kind.announces() && config.cluster_id.is_some() {
         return Err(refuse(
             text,
             "it needs the name of the cluster in --cluster, and not its id",
         ));
     }
     Ok(match kind {
-        "dns" => Box::new(Dns(target.to_owned())),
+        Kind::Dns => Box::new(Dns(target.to_owned())),
         #[cfg(feature = "dns-srv")]
-        "srv" => Box::new(crate::discovery::DnsSrv(target.to_owned())),
+        Kind::Srv => Box::new(crate::discovery::DnsSrv(target.to_owned())),
         #[cfg(not(feature = "dns-srv"))]
-        "srv" => {
+        Kind::Srv => {
             return Err(refuse(
                 text,
                 "this binary was built without it; add `--features dns-srv`",
             ));
         }
-        "multicast" => Box::new(multicast(target, config).map_err(|reason| refuse(text, reason))?),
-        "etcd" => {
+        Kind::Multicast => Box::new(multicast(target, config).map_err(|reason| refuse(text, reason))?),
+        Kind::Etcd => {
             let host = target.rsplit_once(':').unwrap_or_default().0.trim_matches(['[', ']']);
             let tls = config
                 .discovery
                 .registry_tls_dir
                 .as_ref()
-                .map(|folder| Tls::load(folder, host));
+                .map(|folder| Tls::load_for_registry(folder, host));
             Box::new(Etcd::new(target, tls.transpose()?, &config.node.cluster))
         }
-        _ => Box::new(Static(vec![target.to_owned()])),
+        Kind::Unknown => {
+            return Err(refuse(
+                text,
+                "give HOST:PORT, or begin with dns:, srv:, multicast: or etcd:",
+            ));
+        }
+        Kind::Address => Box::new(Static(vec![target.to_owned()])),
     })
 }
 
@@ -218,7 +251,7 @@ fn refuse(text: &str, reason: impl Display) -> Failure {
 
 /// The methods through which this node publishes its address: those of `--announce`, and those of `--join`.
 pub fn announcing(config: &ServeConfig) -> Result<Methods, Failure> {
-    let publishes = |text: &&String| matches!(split(text), Some(("multicast" | "etcd", _)));
+    let publishes = |text: &&String| Kind::split(text).0.announces();
     if let Some(text) = config.discovery.announce.iter().find(|text| !publishes(text)) {
         return Err(refuse(text, "--announce takes multicast:GROUP:PORT or etcd:HOST:PORT"));
     }

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use super::discover::{self, Methods};
+use super::discover::{Kind, Methods};
 use super::not_started;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
@@ -51,7 +51,8 @@ pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) ->
         return builder.start().await.map_err(not_started);
     };
     let (_, home) = storage::prepare(&env).map_err(|error| not_started(error.into()))?;
-    let searches = endpoints.iter().any(|text| discover::split(text).is_some());
+    // A list of plain addresses needs no name of the cluster: the majority of them decides, as for any client.
+    let searches = endpoints.iter().any(|text| Kind::split(text).0 != Kind::Address);
     let methods = searches.then(|| Methods::parse(endpoints, config)).transpose()?;
     let connect = async |endpoints| Client::connect_with(endpoints, credentials.clone()).await;
     let client = match (home, methods) {
@@ -73,8 +74,12 @@ pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) ->
                 None => endpoints.clone(),
                 Some(methods) => match methods.find_cluster(&home.cluster_id.to_string(), credentials).await {
                     Ok((_, members)) => members,
-                    // A member starts without discovery, too.
-                    Err(_) => vec![config.node.client_address.clone()],
+                    Err(reason) => {
+                        note(format_args!(
+                            "this member starts with the addresses in its data directory: {reason}"
+                        ));
+                        vec![config.node.client_address.clone()]
+                    }
                 },
             };
             let client = connect(endpoints).await?;

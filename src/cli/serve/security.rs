@@ -5,6 +5,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use tokio::sync::watch;
+use xxhash_rust::xxh3::xxh3_64;
+
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::fail_stop::FailStop;
 use crate::cli::settings::ServeConfig;
@@ -12,15 +15,16 @@ use crate::cli::signals::Signals;
 use crate::clock::{Clock as _, SystemClock};
 use crate::env::{Spawn as _, TokioSpawn};
 use crate::security::{AccessList, Credentials, FileError, Security, Tls, read_file};
+use crate::status::SecurityStatus;
 
 /// How often the files are read. Notifications of the system would miss the links that Kubernetes exchanges.
 const POLL: Duration = Duration::from_millis(500);
-const DAY: Duration = Duration::from_hours(24);
-/// A node warns once a day if its certificate ends within that many days.
-const WARNING_DAYS: u64 = 30;
 
 /// Reads the files, and starts to reload them. If there are any, SIGHUP reloads them and does not stop the node.
-pub fn start(config: &ServeConfig, signals: &mut Signals) -> Result<Security, Failure> {
+pub fn start(
+    config: &ServeConfig,
+    signals: &mut Signals,
+) -> Result<(Security, watch::Receiver<SecurityStatus>), Failure> {
     check_exposure(config)?;
     let settings = &config.security;
     let tls = settings
@@ -28,19 +32,32 @@ pub fn start(config: &ServeConfig, signals: &mut Signals) -> Result<Security, Fa
         .as_ref()
         .map(|folder| Tls::load_for_node(folder, &settings.node_name))
         .transpose()?;
+    let (publisher, status) = watch::channel(SecurityStatus::default());
     if tls.is_none() && settings.access.is_none() {
-        return Ok(Security::default());
+        return Ok((Security::default(), status));
+    }
+    if settings.access.is_none() {
+        tracing::warn!("without --access, this node refuses all clients except the certificate `admin`");
     }
     let credentials = tls
         .clone()
         .map(|tls| Credentials::default().with_tls(tls))
         .unwrap_or_default();
+    // Without TLS, the operator has given --insecure.
+    let list = Arc::new(if tls.is_some() {
+        AccessList::default()
+    } else {
+        AccessList::accepting_any_peer()
+    });
     let mut reloader = Reloader {
+        list,
         tls,
         access: settings.access.clone(),
+        publisher,
         ..Reloader::default()
     };
     reloader.reload_access(true)?;
+    reloader.publish(false);
     let security = Security::new(credentials, reloader.list.clone());
     let (mut hangups, (request, requests)) = (signals.take_hangups()?, mpsc::sync_channel(1));
     let forward = async move {
@@ -51,7 +68,7 @@ pub fn start(config: &ServeConfig, signals: &mut Signals) -> Result<Security, Fa
     };
     TokioSpawn.spawn("hangups", Box::pin(forward));
     FailStop(Arc::new(TokioSpawn)).spawn_blocking("reload", Box::pin(async move { reloader.run(&requests) }));
-    Ok(security)
+    Ok((security, status))
 }
 
 fn check_exposure(config: &ServeConfig) -> Result<(), Failure> {
@@ -86,11 +103,12 @@ struct Reloader {
     tls: Option<Tls>,
     access: Option<PathBuf>,
     list: Arc<AccessList>,
+    publisher: watch::Sender<SecurityStatus>,
     /// The text of the access file at the last read, and the text that is in use.
     read: String,
     applied: Option<String>,
-    /// The days left of the certificate at the last warning.
-    warned_days: Option<u64>,
+    /// The last warning about the end of the certificate.
+    expiry_warning: Option<String>,
 }
 
 impl Reloader {
@@ -111,11 +129,11 @@ impl Reloader {
                 &mut tls_error,
             );
             report("permissions", self.reload_access(is_requested), &mut access_error);
-            self.warn_of_expiry();
+            self.publish(tls_error.is_some() || access_error.is_some());
         }
     }
 
-    /// Unless `is_requested`, a text counts only when it is read for the second time: half of a file may be valid.
+    /// A partly written file may be valid TOML. So a poll applies the file only after two equal reads.
     fn reload_access(&mut self, is_requested: bool) -> Result<bool, FileError> {
         let Some(path) = &self.access else { return Ok(false) };
         let before = std::mem::replace(&mut self.read, read_file(path)?);
@@ -130,20 +148,23 @@ impl Reloader {
         Ok(is_changed)
     }
 
-    fn warn_of_expiry(&mut self) {
-        let Some(expiry) = self.tls.as_ref().and_then(|tls| tls.certificate()?.expiry()) else {
-            return;
-        };
-        let days = expiry
-            .saturating_sub(SystemClock.wall())
-            .as_secs()
-            .div_ceil(DAY.as_secs());
-        match days {
-            _ if self.warned_days.replace(days) == Some(days) => {}
-            0 => tracing::error!("the certificate of this node has expired; replace tls.crt and tls.key"),
-            1..=WARNING_DAYS => tracing::warn!("the certificate of this node expires within {days} d; renew it"),
-            _ => {}
+    /// Each known client may read the status, so it has no details of the files.
+    fn publish(&mut self, has_refused: bool) {
+        let expiry = self
+            .tls
+            .as_ref()
+            .and_then(|tls| tls.certificate()?.expiry_warning(SystemClock.wall()));
+        if let Some(warning) = expiry.as_ref().filter(|_| expiry != self.expiry_warning) {
+            tracing::warn!("{warning}");
         }
+        self.expiry_warning.clone_from(&expiry);
+        let refusal = has_refused.then(|| "it has refused a new file, and uses the old one; see its log".to_owned());
+        let revoked = self.tls.as_ref().and_then(Tls::revocation_lists);
+        let in_use: String = revoked.into_iter().chain(self.applied.clone()).collect();
+        self.publisher.send_replace(SecurityStatus {
+            hash: xxh3_64(in_use.as_bytes()),
+            warning: refusal.or(expiry).unwrap_or_default(),
+        });
     }
 }
 

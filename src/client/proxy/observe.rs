@@ -63,7 +63,7 @@ impl Holders {
                 && self
                     .last
                     .as_ref()
-                    .is_none_or(|last| *last != seen && last.token <= seen.token)
+                    .is_none_or(|last| last.token < seen.token || (last.token == seen.token && last.info != seen.info))
             {
                 return Ok(self.last.insert(seen).clone());
             }

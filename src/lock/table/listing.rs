@@ -37,7 +37,7 @@ impl Table {
                     let holder = &item.holder;
                     let texts = [
                         item.resource.as_str().len(),
-                        holder.owner.as_bytes().len(),
+                        holder.owner.size(),
                         holder.info.as_str().len(),
                     ];
                     bytes += ITEM_COST_BYTES + texts.iter().sum::<usize>();

@@ -8,7 +8,7 @@ use crate::wire::{Logged, decode_logged, encode_command};
 
 /// Replicates one command, and restarts the table.
 fn send(table: &mut Table, rows: &mut Rows, identity: &str, mut command: Command) -> Option<Outcome> {
-    command.set_sender(&Identity::new(identity).unwrap());
+    command.set_identity(&Identity::new(identity).unwrap());
     assert_eq!(
         decode_logged(&encode_command(&command)),
         Ok(Logged::Command(command.clone()))

@@ -67,16 +67,19 @@ impl PeerService {
         {
             return Status::unauthenticated(denied.to_string()).into_http();
         }
-        match PeerProtocol::ALL
+        let protocol = PeerProtocol::ALL
             .into_iter()
-            .find(|protocol| protocol.path() == request.uri().path())
-        {
+            .find(|protocol| protocol.path() == request.uri().path());
+        if protocol.is_some() {
+            connection.introduce();
+        }
+        match protocol {
             Some(PeerProtocol::Grpc) => {
                 let mut grpc = tonic::server::Grpc::new(RawCodec).max_decoding_message_size(limits::FRAME_BYTES_MAX);
                 return grpc.client_streaming(self.frames, request).await;
             }
             Some(PeerProtocol::Rest) => {
-                return rest::reply(self.frames.receive(rest::frames(request.into_body()), connection).await);
+                return rest::reply(self.frames.receive(rest::frames(request.into_body())).await);
             }
             None => {}
         }
@@ -113,10 +116,10 @@ impl ClientStreamingService<Bytes> for FrameService {
     type Future = BoxFuture<'static, Result<Response<Bytes>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<Bytes>>) -> Self::Future {
-        let (service, connection) = (self.clone(), ConnectionState::of(request.extensions()));
+        let service = self.clone();
         let frames = request.into_inner().map_err(|status| describe(&status));
         Box::pin(async move {
-            match service.receive(frames, connection).await {
+            match service.receive(frames).await {
                 Ending::Stopped => Ok(Response::new(Bytes::new())),
                 Ending::Refused(refusal) => Err(status_of(&refusal)),
                 Ending::Broken(reason) => Err(Status::invalid_argument(reason)),
@@ -126,11 +129,7 @@ impl ClientStreamingService<Bytes> for FrameService {
 }
 
 impl FrameService {
-    async fn receive(
-        mut self,
-        frames: impl futures_util::Stream<Item = Result<Bytes, String>>,
-        connection: ConnectionState,
-    ) -> Ending {
+    async fn receive(mut self, frames: impl futures_util::Stream<Item = Result<Bytes, String>>) -> Ending {
         let mut frames = pin!(frames.take_until(self.stopped.changed()));
         let mut stream = Stream {
             handler: self.handler,
@@ -145,7 +144,6 @@ impl FrameService {
             if let Err(refusal) = stream.handler.receive(frame) {
                 return Ending::Refused(refusal);
             }
-            connection.introduce();
         }
         Ending::Stopped
     }

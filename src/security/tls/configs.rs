@@ -1,92 +1,29 @@
 //! Turns PEM files into the settings of rustls, and verifies certificates with them.
 
-use std::fmt::Display;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::sign::SingleCertAndKey;
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 
-use super::Tls;
-use crate::security::{Certificate, FileError, file};
+use super::{Files, Tls};
+use crate::security::{Certificate, FileError};
 
-const VERSIONS: &str = "ring supports TLS 1.2 and 1.3";
+const VERSIONS_ARE_SUPPORTED: &str = "ring supports TLS 1.2 and 1.3";
 
 /// Whose certificate it is.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Client,
     Node,
-}
-
-/// The texts of the files.
-#[derive(PartialEq, Eq)]
-pub struct Files {
-    folder: PathBuf,
-    ca: String,
-    revoked: Option<String>,
-    /// The certificate and its key.
-    pair: Option<(String, String)>,
-}
-
-impl Files {
-    pub fn read(folder: &Path) -> Result<Self, FileError> {
-        let read = |name| file::read(&folder.join(name));
-        let exists = |name| folder.join(name).symlink_metadata().is_ok();
-        Ok(Self {
-            folder: folder.to_owned(),
-            ca: read(Tls::CA)?,
-            revoked: exists(Tls::REVOKED).then(|| read(Tls::REVOKED)).transpose()?,
-            pair: match exists(Tls::CERTIFICATE) || exists(Tls::KEY) {
-                true => Some((read(Tls::CERTIFICATE)?, read(Tls::KEY)?)),
-                false => None,
-            },
-        })
-    }
-
-    /// Whether these files differ from the `old` ones. Fails if revoked certificates would become valid again.
-    pub fn replace(&self, old: &Self) -> Result<bool, FileError> {
-        if self.revoked.is_none() && old.revoked.is_some() {
-            return Err(self.error(Tls::REVOKED, "it has disappeared; restore it, or restart without it"));
-        }
-        Ok(self != old)
-    }
-
-    fn error(&self, name: &str, reason: impl Display) -> FileError {
-        FileError::new(&self.folder.join(name), reason)
-    }
-
-    /// At least one item. The error of the parser is left out, because it may quote a key.
-    fn parse<T: PemObject>(&self, name: &str, text: &str, what: &str) -> Result<Vec<T>, FileError> {
-        let items: Option<Vec<_>> = T::pem_slice_iter(text.as_bytes()).map(Result::ok).collect();
-        items
-            .filter(|items| !items.is_empty())
-            .ok_or_else(|| self.error(name, format!("it is not {what} in the format PEM")))
-    }
-
-    fn own(&self, provider: &CryptoProvider) -> Result<Option<Arc<CertifiedKey>>, FileError> {
-        let Some((chain, key)) = &self.pair else {
-            return Ok(None);
-        };
-        let chain = self.parse(Tls::CERTIFICATE, chain, "a certificate")?;
-        let key = self
-            .parse::<PrivateKeyDer>(Tls::KEY, key, "a private key without a password")?
-            .remove(0);
-        match CertifiedKey::from_der(chain, key, provider) {
-            Ok(own) => Ok(Some(Arc::new(own))),
-            Err(Error::InconsistentKeys(_)) => {
-                Err(self.error(Tls::KEY, "it is not the key of tls.crt; replace both files together"))
-            }
-            Err(error) => Err(self.error(Tls::CERTIFICATE, format!("it or its key is not supported: {error}"))),
-        }
-    }
+    /// A client of another service, whose certificate may have a wildcard.
+    #[cfg(feature = "discovery")]
+    RegistryClient,
 }
 
 /// Verifies the certificates of others.
@@ -163,6 +100,9 @@ pub fn explain(error: &Error) -> String {
             "no CA in ca.crt has issued the certificate".to_owned()
         }
         Error::InvalidCertificate(CertificateError::Revoked) => "the certificate is revoked".to_owned(),
+        Error::InvalidCertificate(CertificateError::NotValidForName) => {
+            "the certificate has only a wildcard for the node name".to_owned()
+        }
         Error::InvalidCertificate(error) => error.to_string(),
         Error::AlertReceived(alert) => format!("the other side refuses our certificate ({alert:?})"),
         Error::InvalidMessage(_) => "the other side does not use TLS; give --tls-dir to both sides".to_owned(),
@@ -198,7 +138,7 @@ impl Configs {
         let resolver = own.clone().map(|own| Arc::new(SingleCertAndKey::from(own)));
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
-            .expect(VERSIONS)
+            .expect(VERSIONS_ARE_SUPPORTED)
             .with_webpki_verifier(Arc::clone(&trust.servers));
         let mut client = match resolver.clone() {
             Some(resolver) => client.with_client_cert_resolver(resolver),
@@ -209,7 +149,7 @@ impl Configs {
         let server = resolver.map(|resolver| {
             let mut server = ServerConfig::builder_with_provider(provider)
                 .with_safe_default_protocol_versions()
-                .expect(VERSIONS)
+                .expect(VERSIONS_ARE_SUPPORTED)
                 .with_client_cert_verifier(Arc::clone(&trust.clients))
                 .with_cert_resolver(resolver);
             server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];

@@ -56,6 +56,7 @@ fn status() -> NodeStatus {
         cluster: "c".repeat(limits::CLUSTER_BYTES_MAX),
         cluster_id: ClusterId(u64::MAX),
         predecessors: vec![ClusterId(u64::MAX); limits::PREDECESSORS_MAX],
+        security: Default::default(),
         waits_for: String::new(),
         map_revision: u64::MAX,
         level: FeatureLevel(u32::MAX),

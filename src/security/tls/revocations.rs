@@ -1,0 +1,60 @@
+//! Refuses revocation lists with which a revoked certificate would silently be valid.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use x509_parser::num_bigint::BigUint;
+use x509_parser::{parse_x509_certificate, parse_x509_crl};
+
+use super::{Files, Tls};
+use crate::security::FileError;
+
+/// Checks the lists in the `new` files, and that they continue those in the `old` files.
+pub fn check(new: &Files, old: &Files) -> Result<(), FileError> {
+    compare(new, old).map_err(|reason| new.error(Tls::REVOKED, reason))
+}
+
+fn compare(new: &Files, old: &Files) -> Result<(), String> {
+    let (trusted, lists) = (subjects(new), versions(new)?);
+    if let Some(issuer) = lists.keys().find(|issuer| !trusted.contains(*issuer)) {
+        return Err(format!(
+            "it has a list of {issuer}, which is not in ca.crt; copy the list of this cluster"
+        ));
+    }
+    for (issuer, version) in versions(old)?.iter().filter(|(issuer, _)| trusted.contains(*issuer)) {
+        if lists.get(issuer) < Some(version) {
+            return Err(format!(
+                "the list of {issuer} is missing, or older than the one in use; restore the newest one"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The names in `ca.crt`, and those of the intermediate CAs in `tls.crt`.
+fn subjects(files: &Files) -> BTreeSet<String> {
+    let texts = files.pair.iter().map(|(chain, _)| chain).chain([&files.ca]);
+    let certificates = texts
+        .flat_map(|text| CertificateDer::pem_slice_iter(text.as_bytes()))
+        .flatten();
+    certificates
+        .filter_map(|der| Some(parse_x509_certificate(&der).ok()?.1.subject().to_string()))
+        .collect()
+}
+
+/// The number and the time of the list of each issuer.
+fn versions(files: &Files) -> Result<BTreeMap<String, (Option<BigUint>, i64)>, String> {
+    let (text, mut versions) = (files.revoked.as_deref().unwrap_or_default(), BTreeMap::new());
+    for der in CertificateRevocationListDer::pem_slice_iter(text.as_bytes()).flatten() {
+        let (_, list) = parse_x509_crl(&der).map_err(|error| error.to_string())?;
+        let version = (list.crl_number().cloned(), list.last_update().timestamp());
+        if versions.insert(list.issuer().to_string(), version).is_some() {
+            return Err(format!(
+                "it has two lists of {}; keep only the newest one",
+                list.issuer()
+            ));
+        }
+    }
+    Ok(versions)
+}

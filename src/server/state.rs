@@ -1,0 +1,84 @@
+//! What all calls of one connection share, and whether its other side is known.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use http::header::{AUTHORIZATION, HeaderMap};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::limits;
+use crate::security::{Authenticated, Certificate, Evidence};
+
+/// A service finds it in the extensions of a request. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct ConnectionState(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    is_introduced: AtomicBool,
+    /// The last client that was authenticated.
+    client: Mutex<Option<Arc<Authenticated>>>,
+    /// The refused calls since then.
+    refusals: AtomicUsize,
+    /// Set by a TLS handshake.
+    certificate: OnceLock<Option<Certificate>>,
+    waiters: OnceLock<Arc<Semaphore>>,
+}
+
+impl ConnectionState {
+    /// The state of the connection on which a request has arrived.
+    pub fn of(extensions: &http::Extensions) -> Self {
+        extensions.get().cloned().unwrap_or_default()
+    }
+
+    pub(super) fn set_tls(&self, certificate: Option<Certificate>) {
+        self.0.certificate.get_or_init(|| certificate);
+    }
+
+    /// Whether the connection uses TLS.
+    pub fn has_tls(&self) -> bool {
+        self.0.certificate.get().is_some()
+    }
+
+    /// What the sender of a call with these headers has presented.
+    pub fn evidence(&self, headers: &HeaderMap) -> Evidence {
+        Evidence::new(self.0.certificate.get().cloned().flatten(), headers.get(AUTHORIZATION))
+    }
+
+    /// Lets the connection stay open: it comes from a peer, or its port has no authentication.
+    pub fn introduce(&self) {
+        self.0.is_introduced.store(true, Relaxed);
+    }
+
+    /// Lets the connection stay open as long as this client is known.
+    pub(crate) fn introduce_client(&self, client: Arc<Authenticated>) {
+        *self.client() = Some(client);
+        self.0.refusals.store(0, Relaxed);
+    }
+
+    pub(super) fn is_known(&self) -> bool {
+        self.0.is_introduced.load(Relaxed) || self.client().as_ref().is_some_and(|client| client.access().is_ok())
+    }
+
+    /// Counts a call of an unknown client.
+    pub fn count_refusal(&self) {
+        self.0.refusals.fetch_add(1, Relaxed);
+    }
+
+    pub(super) fn refusals(&self) -> usize {
+        self.0.refusals.load(Relaxed)
+    }
+
+    /// Counts a call that may wait without end, until the result is dropped. `None` at the limit.
+    pub fn add_waiter(&self) -> Option<OwnedSemaphorePermit> {
+        let waiters = self
+            .0
+            .waiters
+            .get_or_init(|| Semaphore::new(limits::CONNECTION_WAITERS_MAX).into());
+        Arc::clone(waiters).try_acquire_owned().ok()
+    }
+
+    fn client(&self) -> MutexGuard<'_, Option<Arc<Authenticated>>> {
+        self.0.client.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
