@@ -226,6 +226,7 @@ pub enum Request {
 impl Request {
     /// The same request, sent by `identity`.
     #[must_use]
+    #[inline]
     pub fn with_identity(mut self, identity: &Identity) -> Self {
         if let Self::Command(command) = &mut self
             && command.identity() != identity.as_str()

@@ -256,8 +256,15 @@ impl Holds {
         hold.expect("only a held lock is extended").lock_delay_ms = 0;
     }
 
-    /// Changes the end of a lease. `confirms` means that the owner knows that it has the lock.
-    pub fn set_lease_end(&mut self, resource: &Resource, slot: Slot, lease_end: LogTime, confirms: bool) {
+    /// Changes the end of a lease, and returns the token of its hold. `confirms` means that the owner knows that it has
+    /// the lock.
+    pub fn set_lease_end(
+        &mut self,
+        resource: &Resource,
+        slot: Slot,
+        lease_end: LogTime,
+        confirms: bool,
+    ) -> FencingToken {
         let hold = self.by_name.get_mut(resource).and_then(|holders| holders.get_mut(slot));
         let hold = hold.expect("only a held lock is prolonged");
         let name = self.by_deadline.remove(&hold.deadline());
@@ -265,7 +272,9 @@ impl Holds {
         hold.is_confirmed |= confirms;
         self.by_deadline
             .insert(hold.deadline(), name.expect("each hold has its deadline"));
+        let fencing_token = hold.fencing_token;
         self.assert_paired();
+        fencing_token
     }
 
     /// Removes the hold with the earliest lease end if that is at or before `now`, and returns it with its lock.

@@ -10,7 +10,7 @@ mod listing;
 mod saving;
 mod sessions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::{mem, vec};
 
 use super::command::{Acquire, Command};
@@ -48,9 +48,12 @@ pub struct Table {
     /// What has happened since the last call of [`Table::take_events`].
     events: Vec<Event>,
     keeps_events: bool,
-    /// The holds that changed since the last call of [`Table::take_changes`], and whether they may have a saved row.
-    changed: BTreeMap<(Resource, Slot), bool>,
-    /// The same for waiters.
+    /// The holds that were added since the last call of [`Table::take_changes`], and still exist. Most holds end before
+    /// that call, and their tokens are much faster to compare than their names.
+    unsaved: BTreeMap<FencingToken, (Resource, Slot)>,
+    /// The saved holds that have changed or ended since that call.
+    changed: BTreeSet<(Resource, Slot)>,
+    /// The waiters that have changed since that call, and whether they may have a saved row.
     changed_turns: BTreeMap<Turn, bool>,
     counter_changed: bool,
 }
@@ -223,7 +226,7 @@ impl Table {
             freed.push(self.leave(turn));
         }
         while let Some((resource, hold)) = self.holds.pop_ended(now) {
-            self.changed.entry((resource.clone(), hold.slot)).or_insert(true);
+            self.note_ended(&resource, &hold);
             if !hold.is_lost {
                 self.lose(EventKind::Expired, &resource, hold);
             }
@@ -412,9 +415,19 @@ impl Table {
     fn grant(&mut self, resource: &Resource, hold: Hold) {
         self.last_token = hold.fencing_token;
         self.counter_changed = true;
-        self.changed.entry((resource.clone(), hold.slot)).or_insert(false);
         self.report(EventKind::Granted, resource, &hold);
+        self.insert_hold(resource, hold);
+    }
+
+    fn insert_hold(&mut self, resource: &Resource, hold: Hold) {
+        self.unsaved.insert(hold.fencing_token, (resource.clone(), hold.slot));
         self.holds.insert(resource.clone(), hold);
+    }
+
+    fn note_ended(&mut self, resource: &Resource, hold: &Hold) {
+        if self.unsaved.remove(&hold.fencing_token).is_none() {
+            self.changed.insert((resource.clone(), hold.slot));
+        }
     }
 
     fn report(&mut self, kind: EventKind, resource: &Resource, hold: &Hold) {

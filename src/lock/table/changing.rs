@@ -70,8 +70,10 @@ impl Table {
     }
 
     pub(super) fn set_lease_end(&mut self, resource: &Resource, slot: Slot, lease_end: LogTime, confirms: bool) {
-        self.holds.set_lease_end(resource, slot, lease_end, confirms);
-        self.changed.entry((resource.clone(), slot)).or_insert(true);
+        let fencing_token = self.holds.set_lease_end(resource, slot, lease_end, confirms);
+        if !self.unsaved.contains_key(&fencing_token) {
+            self.changed.insert((resource.clone(), slot));
+        }
         self.renew_session(resource, lease_end);
     }
 
@@ -101,7 +103,7 @@ impl Table {
         let hold = self.remove_hold(resource, |hold| hold.slot == slot);
         let mut hold = hold.expect("only a hold is changed");
         change(&mut hold);
-        self.holds.insert(resource.clone(), hold.clone());
+        self.insert_hold(resource, hold.clone());
         hold
     }
 

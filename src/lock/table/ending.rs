@@ -47,7 +47,7 @@ impl Table {
     ) -> Outcome {
         match self.remove_hold(resource, |held| held.fencing_token == fencing_token) {
             Err(outcome) => return outcome,
-            Ok(hold) if hold.is_lost && !skips_delay => self.holds.insert(resource.clone(), hold),
+            Ok(hold) if hold.is_lost && !skips_delay => self.insert_hold(resource, hold),
             Ok(hold) => {
                 let lock_delay_ms = if skips_delay { 0 } else { hold.lock_delay_ms };
                 let lease_end = hold.lease_end.min(self.now);
@@ -70,7 +70,7 @@ impl Table {
         is_meant: impl Fn(&Hold) -> bool,
     ) -> Result<Hold, Outcome> {
         let hold = self.holds.remove(resource, is_meant)?;
-        self.changed.entry((resource.clone(), hold.slot)).or_insert(true);
+        self.note_ended(resource, &hold);
         Ok(hold)
     }
 
@@ -85,7 +85,7 @@ impl Table {
         };
         self.report(kind, resource, &lost);
         if lost.lease_end > self.now {
-            self.holds.insert(resource.clone(), lost);
+            self.insert_hold(resource, lost);
         }
     }
 }

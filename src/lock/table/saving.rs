@@ -15,7 +15,7 @@ impl Table {
     /// The maximum number of rows that [`Table::take_changes`] would return.
     #[must_use]
     pub fn changes(&self) -> usize {
-        self.changed.len() + self.changed_turns.len() + usize::from(self.counter_changed)
+        self.unsaved.len() + self.changed.len() + self.changed_turns.len() + usize::from(self.counter_changed)
     }
 
     /// Returns the rows that changed since the last call, ordered by key; the row of a hold that has ended has no
@@ -26,12 +26,13 @@ impl Table {
         if mem::take(&mut self.counter_changed) {
             rows.push(rows::encode_counter(self.last_token, self.paused_until));
         }
-        let changed = mem::take(&mut self.changed);
-        let row = |((resource, slot), had_row): (&(Resource, Slot), &bool)| match self.holds.get(resource, *slot) {
-            Some(hold) => Some(rows::encode_hold(resource, hold)),
-            None => had_row.then(|| rows::encode_ended(resource, *slot)),
+        let mut changed = mem::take(&mut self.changed);
+        changed.extend(mem::take(&mut self.unsaved).into_values());
+        let row = |(resource, slot): &(Resource, Slot)| match self.holds.get(resource, *slot) {
+            Some(hold) => rows::encode_hold(resource, hold),
+            None => rows::encode_ended(resource, *slot),
         };
-        rows.extend(changed.iter().filter_map(row));
+        rows.extend(changed.iter().map(row));
         let changed = mem::take(&mut self.changed_turns);
         let row = |(turn, had_row): (&Turn, &bool)| match self.waiters.get(*turn) {
             Some(waiter) => Some(rows::encode_waiter(*turn, waiter)),
