@@ -25,6 +25,7 @@ impl Principal {
     }
 
     /// Checks a request, and replaces the identity in it.
+    #[inline]
     pub fn authorize(&self, request: Request) -> Result<Request, Denied> {
         match self {
             Self::Peer => Ok(request),

@@ -396,7 +396,8 @@ impl Client {
         let core = &*self.core;
         let (mut tried, mut now) = (None, retry.start());
         if !core.cluster.initialized() {
-            self.find_cluster(retry.timeout()).await?;
+            // Boxed, because it is large and rarely needed.
+            Box::pin(self.find_cluster(retry.timeout())).await?;
             now = self.now();
         }
         loop {

@@ -141,7 +141,7 @@ impl Caller for GrpcCaller {
         let connection = self.connection(endpoint);
         let timer = self.clock.sleep(timeout);
         let deadline = self.clock.now().saturating_add(timeout);
-        Box::pin(async move { connection.call((options, request), deadline, timer).await })
+        connection.call(options, request, deadline, timer)
     }
 
     fn on_forced_release(&self, listener: Weak<dyn OnForcedRelease>) {

@@ -38,6 +38,7 @@ impl<'a> Fields<'a> {
     ///
     /// # Errors
     /// [`DecodeError::Malformed`]. The remaining fields cannot be read then.
+    #[inline(always)]
     pub fn read(&mut self) -> Result<Option<Field<'a>>, DecodeError> {
         if self.rest.is_empty() {
             return Ok(None);

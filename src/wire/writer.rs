@@ -1,7 +1,7 @@
 //! Writes a protobuf message from borrowed values, with one allocation. The counterpart of [`super::reader`].
 
 use bytes::Bytes;
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
+use prost::encoding::{WireType, encoded_len_varint, key_len};
 
 /// The value of a field. Zero, an empty text and no bytes are the defaults, and are not written.
 #[derive(Clone, Copy, Debug)]
@@ -55,4 +55,17 @@ pub fn message(fields: &[(u32, Value<'_>)]) -> Bytes {
         }
     }
     out.into()
+}
+
+fn encode_key(number: u32, kind: WireType, out: &mut Vec<u8>) {
+    encode_varint(u64::from(number) << 3 | kind as u64, out);
+}
+
+/// The function of prost works for any buffer, and takes several times as long.
+fn encode_varint(mut value: u64, out: &mut Vec<u8>) {
+    while value >= 0x80 {
+        out.push(value as u8 | 0x80);
+        value >>= 7;
+    }
+    out.push(value as u8);
 }

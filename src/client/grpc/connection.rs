@@ -11,7 +11,7 @@ use tokio::sync::{Mutex as AsyncMutex, mpsc};
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
-use super::pipeline::{Calls, Outgoing, Pipeline, Sent};
+use super::pipeline::{Calls, Outgoing, Pipeline, Place, Sent};
 use super::{GrpcCaller, Listeners};
 use crate::client::CallOptions;
 use crate::clock::{BoxFuture, Clock};
@@ -73,34 +73,53 @@ impl Connection {
     /// # Errors
     /// [`CallError::Unreachable`] if no stream could be opened, [`CallError::QueueFull`] if the request was still in
     /// the queue, [`CallError::Lost`] if the request was sent.
-    pub async fn call(
-        &self,
-        request: (CallOptions, Request),
+    pub fn call(
+        self: Arc<Self>,
+        options: CallOptions,
+        request: Request,
         deadline: Duration,
         mut timer: BoxFuture<'static, ()>,
-    ) -> Result<Outcome, CallError> {
+    ) -> BoxFuture<'static, Result<Outcome, CallError>> {
+        Box::pin(async move {
+            // The future that waits is boxed: it is large and rarely needed.
+            let (pipeline, place) = match self
+                .live()
+                .and_then(|live| live.try_reserve().map(|place| (live, place)))
+            {
+                Some(ready) => ready,
+                None => Box::pin(self.wait_for_place(&mut timer)).await?,
+            };
+            let mut call = pipeline
+                .send(place, (options, request), deadline)
+                .map_err(|reason| self.unreachable(reason))?;
+            let answer = tokio::select! {
+                biased;
+                answer = call.answer() => answer,
+                () = &mut timer => match call.give_up() {
+                    Sent::Yes => Err("no reply within the timeout".to_owned()),
+                    Sent::No => return Err(self.queue_full()),
+                },
+            };
+            match answer.map_err(|reason| self.lost(reason))? {
+                Err(RequestError::Denied(Denied::Unauthenticated(reason))) => Err(self.refused(&pipeline, reason)),
+                result => Ok(result?),
+            }
+        })
+    }
+
+    /// Waits for an open stream, and for a place in its send queue.
+    async fn wait_for_place(&self, timer: &mut BoxFuture<'static, ()>) -> Result<(Arc<Pipeline>, Place), CallError> {
         let pipeline = tokio::select! {
             biased;
             pipeline = self.pipeline() => pipeline?,
-            () = &mut timer => return Err(self.unreachable("the timeout ended before a connection was open".to_owned())),
+            () = &mut *timer => return Err(self.unreachable("the timeout ended before a connection was open".to_owned())),
         };
-        let mut call = tokio::select! {
+        let place = tokio::select! {
             biased;
-            call = pipeline.send(request, deadline) => call.map_err(|reason| self.unreachable(reason))?,
-            () = &mut timer => return Err(self.queue_full()),
+            place = pipeline.reserve() => place.map_err(|reason| self.unreachable(reason))?,
+            () = timer => return Err(self.queue_full()),
         };
-        let answer = tokio::select! {
-            biased;
-            answer = call.answer() => answer,
-            () = &mut timer => match call.give_up() {
-                Sent::Yes => Err("no reply within the timeout".to_owned()),
-                Sent::No => return Err(self.queue_full()),
-            },
-        };
-        match answer.map_err(|reason| self.lost(reason))? {
-            Err(RequestError::Denied(Denied::Unauthenticated(reason))) => Err(self.refused(&pipeline, reason)),
-            result => Ok(result?),
-        }
+        Ok((pipeline, place))
     }
 
     /// Requests the status of the node until `timer` completes.
@@ -146,7 +165,7 @@ impl Connection {
         {
             return Err(failed.error.clone());
         }
-        // Boxed, because it is large and rarely needed, and each request would contain it otherwise.
+        // Boxed, because it is large and rarely needed.
         match Box::pin(self.open()).await {
             Ok(pipeline) => {
                 let pipeline = Arc::new(pipeline);

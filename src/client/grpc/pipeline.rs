@@ -7,6 +7,7 @@
 //! is still in the queue, the request is dropped, and the call knows that it was never sent.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
@@ -33,6 +34,9 @@ pub struct Pipeline {
     queue: mpsc::Sender<Queued>,
     calls: Arc<Calls>,
 }
+
+/// Room for one request in the send queue.
+pub type Place = mpsc::OwnedPermit<Queued>;
 
 /// A request in the send queue.
 pub struct Queued {
@@ -69,8 +73,22 @@ pub struct Calls(Mutex<Waiting>);
 #[derive(Default)]
 struct Waiting {
     last_id: u64,
-    answers: HashMap<u64, Waiter>,
+    answers: HashMap<u64, Waiter, BuildHasherDefault<IdHasher>>,
     broken: Option<String>,
+}
+
+/// The client counts the ids itself, so they need no keyed hash. That took 4 % of its instructions.
+#[derive(Default)]
+struct IdHasher(u64);
+
+impl Hasher for IdHasher {
+    fn write(&mut self, id: &[u8]) {
+        self.0 = xxhash_rust::xxh3::xxh3_64(id);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
 }
 
 struct Waiter {
@@ -92,12 +110,30 @@ impl Pipeline {
         Self { channel, queue, calls }
     }
 
-    /// Puts `request` into the send queue, for a call that waits until `deadline`; waits while the queue is full. If
-    /// the future is dropped before it completes, nothing was sent.
+    /// A place in the send queue, if one is free.
+    pub fn try_reserve(&self) -> Option<Place> {
+        self.queue.clone().try_reserve_owned().ok()
+    }
+
+    /// Waits for such a place. The error says why the stream has broken.
+    pub async fn reserve(&self) -> Result<Place, String> {
+        self.queue
+            .clone()
+            .reserve_owned()
+            .await
+            .map_err(|_| self.calls.reason())
+    }
+
+    /// Puts `request` into the send queue, for a call that waits until `deadline`.
     ///
     /// # Errors
     /// A text for users, if the stream has broken and the request was not sent.
-    pub async fn send(&self, (options, request): (CallOptions, Request), deadline: Duration) -> Result<Call, String> {
+    pub fn send(
+        &self,
+        place: Place,
+        (options, request): (CallOptions, Request),
+        deadline: Duration,
+    ) -> Result<Call, String> {
         let call = Calls::register(&self.calls)?;
         let queued = Queued {
             id: call.id,
@@ -105,10 +141,8 @@ impl Pipeline {
             request,
             deadline,
         };
-        match self.queue.send(queued).await {
-            Ok(()) => Ok(call),
-            Err(_) => Err(self.calls.reason()),
-        }
+        place.send(queued);
+        Ok(call)
     }
 
     /// Whether a new stream is needed.
@@ -242,7 +276,7 @@ impl Calls {
     fn fail(&self, reason: String) {
         let mut waiting = self.lock();
         waiting.broken = Some(reason);
-        waiting.answers = HashMap::new();
+        waiting.answers = HashMap::default();
     }
 
     fn reason(&self) -> String {
