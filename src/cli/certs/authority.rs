@@ -54,7 +54,7 @@ impl Authority {
         let mut params = params_of(&format!("kapu CA {}", hex::encode(random_bytes::<6>()?)), &[], CA_VALID)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         replace(&folder.join(KEY), &key.serialize_pem())?;
         replace(&folder.join(Tls::CA), &params.self_signed(&key)?.pem())?;
         let authority = Self::open(folder)?;
@@ -105,11 +105,7 @@ impl Authority {
                 if is_node { "client" } else { "node" }
             )));
         }
-        let (mut params, key, serial) = (
-            params_of(name, hosts, valid)?,
-            KeyPair::generate()?,
-            random_bytes::<16>()?,
-        );
+        let (mut params, key, serial) = (params_of(name, hosts, valid)?, new_key()?, random_bytes::<16>()?);
         params.serial_number = Some(serial.to_vec().into());
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
@@ -197,6 +193,11 @@ impl Authority {
             &serde_json::to_string_pretty(records).expect("records are JSON"),
         )
     }
+}
+
+/// The default of rcgen is P-384, whose handshakes take several times as long.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 fn params_of(name: &str, hosts: &[String], valid: Duration) -> Result<CertificateParams, Failure> {
