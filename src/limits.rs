@@ -309,7 +309,7 @@ pub const HANDSHAKES_MAX: usize = 8;
 pub const STRANGER_BYTES_MAX: usize = 64 * 1024;
 /// The same for refused calls.
 pub const STRANGER_CALLS_MAX: usize = 8;
-/// The maximum size of one read from such a connection, in bytes.
+/// The bytes that are read from such a connection before other tasks run.
 pub const STRANGER_READ_BYTES_MAX: usize = 256;
 /// The number of unauthenticated connections, oldest first, that a full port considers for eviction.
 pub const EVICTION_CANDIDATES_MAX: usize = PEER_CONNECTIONS_MAX;

@@ -22,6 +22,7 @@ const PREFACE_BYTES: usize = 24;
 /// An idle connection of HTTP/1.1 gets TCP probes at this interval, and is closed after that many without a reply.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const PROBES_MAX: u32 = 3;
+const STRANGER_PAUSE: Duration = Duration::from_millis(1);
 
 /// A connection that counts towards the limit of its port.
 ///
@@ -36,8 +37,8 @@ pub struct Connection {
     missing: usize,
     /// The bytes that were read while the other side was not known.
     stranger_bytes: usize,
-    /// Whether the next read of a stranger lets other tasks run first.
-    must_yield: bool,
+    /// Before the next read of a stranger. A yield is not enough: HTTP/2 would poll again within the same task.
+    pause: Option<BoxFuture<'static, ()>>,
     /// Whether it speaks HTTP/1.1, which has no pings, deadlines or cancellations. `None` before the first bytes.
     is_http1: Option<bool>,
     _slot: OwnedSemaphorePermit,
@@ -62,7 +63,7 @@ impl Connection {
             deadline: Some(deadline),
             missing: PREFACE_BYTES,
             stranger_bytes: 0,
-            must_yield: false,
+            pause: None,
             is_http1: None,
             _slot: slot,
         }
@@ -95,17 +96,17 @@ impl Connection {
         if self.stranger_bytes > limits::STRANGER_BYTES_MAX || self.state.refusals() > limits::STRANGER_CALLS_MAX {
             self.phase = Phase::Failed;
         }
-        if std::mem::take(&mut self.must_yield) {
-            context.waker().wake_by_ref();
-            return Poll::Pending;
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.as_mut().poll(context));
+            self.pause = None;
         }
-        let mut part =
-            ReadBuf::new(buffer.initialize_unfilled_to(buffer.remaining().min(limits::STRANGER_READ_BYTES_MAX)));
+        let step = limits::STRANGER_READ_BYTES_MAX - self.stranger_bytes % limits::STRANGER_READ_BYTES_MAX;
+        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(buffer.remaining().min(step)));
         ready!(ready!(self.poll_stream(context))?.poll_read(context, &mut part))?;
         let length = part.filled().len();
         buffer.advance(length);
         self.stranger_bytes += length;
-        self.must_yield = true;
+        self.pause = (length == step).then(|| SystemClock.sleep(STRANGER_PAUSE));
         Poll::Ready(Ok(()))
     }
 

@@ -243,11 +243,22 @@ def test_a_wildcard_is_no_node(tmp_path):
         assert "wildcard" in cluster.admin.run(cluster.nodes[0], "status", code=77)
 
 
-def test_a_stranger_gets_only_a_few_replies(secure):
+HTTP2_START = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes.fromhex("000000 04 00 00000000")
+HTTP2_CALLS = b"".join(bytes.fromhex(f"000003 01 05 {stream:08x} 828684") for stream in range(1, 2000, 2))
+
+
+@pytest.mark.parametrize("calls", [b"GET / HTTP/1.1\r\nHost: a\r\n\r\n" * 1000, HTTP2_START + HTTP2_CALLS], ids=["1", "2"])
+def test_a_stranger_starts_only_a_few_calls(tmp_path, calls):
     """Symptom: 500 connections with 4,000 tiny calls each took 4.7 GB, and the leader was replaced."""
-    received = b""
-    with socket.create_connection(secure.addresses[0].split(":")) as stranger, contextlib.suppress(ConnectionError):
-        stranger.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n" * 1000)
-        while more := stranger.recv(65536):
-            received += more
-    assert received.count(b"401 Unauthorized") < 30
+    cluster = SecureCluster(tmp_path, ["--threads", 1])
+    node = cluster.nodes[0]
+    node.variables = {"RUST_LOG": "kapu=info,kapu::server=debug"}
+    with cluster, socket.create_connection(node.address.split(":")) as stranger:
+        with contextlib.suppress(ConnectionError):
+            stranger.sendall(calls)
+            while stranger.recv(65536):
+                pass
+        # This line follows all others.
+        node.reload()
+        node.logs("SIGHUP")
+    assert 0 < node.log.read_text().count("a client is refused") < 100

@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::HeaderValue;
@@ -18,6 +19,7 @@ use rustls::pki_types::pem::PemObject as _;
 
 use crate::decoders::Decoder;
 
+const LATE: Duration = Duration::from_secs(1 << 40);
 static GROUP: LazyLock<Multicast> = LazyLock::new(|| {
     Multicast::new(
         SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1),
@@ -42,7 +44,6 @@ pub fn decoders(frames: &[Bytes]) -> Vec<Decoder> {
         "[a]\nuse = ['a/']\nadmin = true\ntokens = ['{}']\n",
         hash_token(&Token::new("a"))
     );
-    let certificate = CertificateDer::from_pem_slice(include_bytes!("node.crt")).expect("it is PEM");
     let (command, row) = with_identity();
     vec![
         decoder(
@@ -82,19 +83,14 @@ pub fn decoders(frames: &[Bytes]) -> Vec<Decoder> {
         decoder("security: access file", 2048, vec![access.into()], |bytes| {
             str::from_utf8(bytes).is_ok_and(|text| AccessList::default().replace(text).is_ok())
         }),
-        decoder(
-            "security: certificate",
-            32,
-            vec![certificate.to_vec().into()],
-            |bytes| {
-                let certificate = Certificate::new(bytes, NODE_NAME_DEFAULT);
-                certificate
-                    .common_name()
-                    .and_then(|_| certificate.expiry_warning(std::time::Duration::from_secs(1 << 40)))
-                    .is_some()
-                    && certificate.is_node()
-            },
-        ),
+        decoder("security: certificate", 32, vec![certificate()], |bytes| {
+            let certificate = Certificate::new(bytes, NODE_NAME_DEFAULT);
+            certificate
+                .common_name()
+                .and_then(|_| certificate.expiry_warning(LATE))
+                .is_some()
+                && certificate.is_node()
+        }),
         decoder("security: command with an identity", 32, vec![command], |bytes| {
             wire::decode_logged(bytes).is_ok()
         }),
@@ -106,6 +102,13 @@ pub fn decoders(frames: &[Bytes]) -> Vec<Decoder> {
                 .is_ok()
         }),
     ]
+}
+
+fn certificate() -> Bytes {
+    let certificate = CertificateDer::from_pem_slice(include_bytes!("node.crt")).expect("it is PEM");
+    // The parser builds its tables at the first call.
+    let _ = Certificate::new(&certificate, NODE_NAME_DEFAULT).expiry_warning(LATE);
+    certificate.to_vec().into()
 }
 
 fn refusal() -> Refusal {
