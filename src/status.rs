@@ -9,7 +9,7 @@ use crate::types::{ClusterId, FeatureLevel, Index, NodeId, PartitionId, Term};
 /// What an operator must know about the files of a node with TLS or authentication.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SecurityStatus {
-    /// A hash of the access file and the revocation lists in use. It should be equal on all nodes.
+    /// A hash of the access file, the CAs and the revocation lists in use. It should be equal on all nodes.
     pub hash: u64,
     /// Empty, unless the node has refused a new file, or its certificate ends soon.
     pub warning: String,

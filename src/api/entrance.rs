@@ -17,11 +17,11 @@ use crate::client::proxy::Proxy;
 use crate::client::{CallOptions, Caller, Client, ClientEnv, ClientError};
 use crate::clock::{BoxFuture, SystemClock};
 use crate::config::CLIENT_ADDRESS_DEFAULT;
-use crate::error::{AdminError, CallError, NotLeader, RequestError};
+use crate::error::{AdminError, CallError, Denied, NotLeader, RequestError};
 use crate::lock::{Command, ForcedRelease, HoldId, Outcome, Request};
 use crate::service::OutcomeCallback;
 use crate::status::NodeStatus;
-use crate::types::{ClusterId, NodeId, PartitionId};
+use crate::types::{ClusterId, NodeId, PartitionId, Resource};
 use crate::wire::timeout_for_node;
 
 /// The header or metadata with the cluster that a call is for.
@@ -112,6 +112,11 @@ impl Entrance {
     /// The URL of the node with this client address.
     pub fn url_of(&self, address: &str) -> String {
         format!("{}://{address}", if self.port.has_tls() { "https" } else { "http" })
+    }
+
+    /// Checks the permission `use` ahead of the requests for a lock.
+    pub fn authorize_using(&self, name: &Resource) -> Result<(), Denied> {
+        self.principal.authorize_using(name)
     }
 
     /// Subscribes to the forced releases that the sender may see.

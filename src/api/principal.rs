@@ -44,6 +44,12 @@ impl Principal {
         access.is_admin.then_some(()).ok_or_else(|| access.lacks("`admin`"))
     }
 
+    /// Checks the permission `use` for one lock.
+    pub fn authorize_using(&self, name: &Resource) -> Result<(), Denied> {
+        let Self::Client(client) = self else { return Ok(()) };
+        require(&*client.access()?, Permission::Use, "the lock", name.as_str())
+    }
+
     /// Checks the permission `see` for all locks whose names begin with `prefix`.
     pub fn authorize_seeing(&self, prefix: &str) -> Result<(), Denied> {
         let Self::Client(client) = self else { return Ok(()) };

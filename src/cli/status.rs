@@ -58,7 +58,7 @@ fn security_warnings(view: &ClusterView) -> Vec<String> {
         let (other, hash) = *first.get_or_insert((node, security.hash));
         if security.hash != hash {
             warnings.push(format!(
-                "nodes {other} and {node} differ in their access file or ca.crl; give all nodes the same"
+                "nodes {other} and {node} differ in their access file, ca.crt or ca.crl; give all nodes the same"
             ));
         }
         if !security.warning.is_empty() {

@@ -136,10 +136,11 @@ impl Tls {
         Ok(true)
     }
 
-    /// The text of the revocation lists in use.
+    /// The text of the CAs and the revocation lists in use.
     #[must_use]
-    pub fn revocation_lists(&self) -> Option<String> {
-        self.configs().files.revoked.clone()
+    pub fn trust(&self) -> String {
+        let files = &self.configs().files;
+        files.ca.clone() + files.revoked.as_deref().unwrap_or_default()
     }
 
     /// The own certificate.

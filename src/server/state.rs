@@ -1,5 +1,6 @@
 //! What all calls of one connection share, and whether its other side is known.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -7,7 +8,7 @@ use http::header::{AUTHORIZATION, HeaderMap};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::limits;
-use crate::security::{Authenticated, Certificate, Evidence};
+use crate::security::{Authenticated, Certificate, Evidence, Identity};
 
 /// A service finds it in the extensions of a request. Cheap to clone.
 #[derive(Clone, Default)]
@@ -16,9 +17,9 @@ pub struct ConnectionState(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     is_introduced: AtomicBool,
-    /// The last client that was authenticated.
-    client: Mutex<Option<Arc<Authenticated>>>,
-    /// The refused calls since then.
+    /// The last authentication of each identity. A proxy may use one connection for several.
+    clients: Mutex<BTreeMap<Identity, Arc<Authenticated>>>,
+    /// The refused calls since the last authenticated one.
     refusals: AtomicUsize,
     /// Set by a TLS handshake.
     certificate: OnceLock<Option<Certificate>>,
@@ -52,12 +53,12 @@ impl ConnectionState {
 
     /// Lets the connection stay open as long as this client is known.
     pub(crate) fn introduce_client(&self, client: Arc<Authenticated>) {
-        *self.client() = Some(client);
+        self.clients().insert(client.identity.clone(), client);
         self.0.refusals.store(0, Relaxed);
     }
 
     pub(super) fn is_known(&self) -> bool {
-        self.0.is_introduced.load(Relaxed) || self.client().as_ref().is_some_and(|client| client.access().is_ok())
+        self.0.is_introduced.load(Relaxed) || self.clients().values().any(|client| client.access().is_ok())
     }
 
     /// Counts a call of an unknown client.
@@ -78,7 +79,7 @@ impl ConnectionState {
         Arc::clone(waiters).try_acquire_owned().ok()
     }
 
-    fn client(&self) -> MutexGuard<'_, Option<Arc<Authenticated>>> {
-        self.0.client.lock().unwrap_or_else(PoisonError::into_inner)
+    fn clients(&self) -> MutexGuard<'_, BTreeMap<Identity, Arc<Authenticated>>> {
+        self.0.clients.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

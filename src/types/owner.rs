@@ -39,6 +39,7 @@ impl fmt::Display for Identity {
 /// acquisition.
 ///
 /// These bytes are not secret. So a node adds the identity of the client, and owners of two identities are never equal.
+/// The owner of a guard has no identity. To find out whether a holder is yours, compare the fencing tokens.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Owner(
     /// The bytes, the identity, and one byte with the length of the identity. There are millions of owners, so each has

@@ -85,6 +85,10 @@ def test_leases_of_etcd_are_private(secure, name):
     owner, thief = secure.with_certificate("owner", f'use = ["{name}"]'), secure.with_certificate("thief", 'use = [""]')
     with owner.channel(node.address) as own, thief.channel(node.address) as foreign:
         lease = lease_pb2_grpc.LeaseStub(own).LeaseGrant(lease_pb2.LeaseGrantRequest(TTL=600)).ID
+        with pytest.raises(grpc.RpcError, match="lacks the permission"):
+            LockStub(own).Lock(etcd_lock.LockRequest(name=b"other"))
+        # The denied call has not created its lease.
+        assert len(lease_pb2_grpc.LeaseStub(own).LeaseLeases(lease_pb2.LeaseLeasesRequest()).leases) == 1
         names = [f"{name}{number}" for number in range(8)]
         for each in names:
             key = LockStub(own).Lock(etcd_lock.LockRequest(name=each.encode(), lease=lease)).key
@@ -218,17 +222,18 @@ def test_no_wrong_file_undoes_or_delays_a_revocation(tmp_path):
         revoked, key, ca = node.tls_dir / "ca.crl", node.tls_dir / "tls.key", cluster.certs / "ca.crt"
         old_list, old_key = revoked.read_text(), key.read_text()
         ca.write_text((tmp_path / "other/ca.crt").read_text() + ca.read_text())
-        key.write_text("wrong")
+        key.unlink()
         kapu("certs", "revoke", cluster.certs, "user")
         node.logs("the other new files are in use")
         key.write_text(old_key)
         for text, reason in [
             (old_list, "older than the one in use"),
             (old_list + revoked.read_text(), "two lists"),
-            ((tmp_path / "other/ca.crl").read_text(), "not in ca.crt"),
+            ((tmp_path / "other/ca.crl").read_text(), "is missing"),
         ]:
+            before = node.log.read_text().count(reason)
             revoked.write_text(text)
-            node.logs(reason)
+            poll(lambda: node.log.read_text().count(reason) > before)
             assert "CertificateRevoked" in user.run(node, "status", code=77)
 
 

@@ -2031,7 +2031,7 @@ pub struct StatusReply {
     /// A text for users: why the node does not take part in its cluster, or not completely. Empty if all is well.
     #[prost(string, tag = "22")]
     pub waits_for: ::prost::alloc::string::String,
-    /// A hash of the access file and the revocation lists in use. It should be equal on all nodes.
+    /// A hash of the access file, the CAs and the revocation lists in use. It should be equal on all nodes.
     #[prost(fixed64, tag = "23")]
     pub security_hash: u64,
     /// A text for users, if the node has refused a new file, or if its certificate ends soon.

@@ -16,6 +16,10 @@ impl Etcd {
     /// Waits until the lease holds the lock.
     pub(super) async fn take(&self, name: &[u8], lease: i64, info: Info) -> Result<Key, Status> {
         let (proxy, resource) = (&self.proxy, decode_name(name)?);
+        // The proxy would create a lease, and give up a place, also for a request that is denied.
+        self.entrance
+            .authorize_using(&resource)
+            .map_err(|denied| status_of(denied.into()))?;
         let lease = match lease {
             0 => proxy.grant(TTL_MS_DEFAULT).await.map_err(status_of)?,
             id => LeaseId(id.cast_unsigned()),

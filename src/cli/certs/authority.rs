@@ -123,11 +123,7 @@ impl Authority {
         });
         self.save(&records)?;
         for shared in [Tls::CA, Tls::REVOKED] {
-            let (path, text) = (folder.join(shared), read_file(&self.folder.join(shared))?);
-            // An operator may have appended the file of another CA.
-            if !read_file(&path).is_ok_and(|old| old.contains(&text)) {
-                replace(&path, &text)?;
-            }
+            replace(&folder.join(shared), &read_file(&self.folder.join(shared))?)?;
         }
         replace(&folder.join(Tls::KEY), &key.serialize_pem())?;
         replace(&folder.join(Tls::CERTIFICATE), &certificate.pem())?;

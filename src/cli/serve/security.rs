@@ -159,8 +159,8 @@ impl Reloader {
         }
         self.expiry_warning.clone_from(&expiry);
         let refusal = has_refused.then(|| "it has refused a new file, and uses the old one; see its log".to_owned());
-        let revoked = self.tls.as_ref().and_then(Tls::revocation_lists);
-        let in_use: String = revoked.into_iter().chain(self.applied.clone()).collect();
+        let trust = self.tls.as_ref().map(Tls::trust);
+        let in_use: String = trust.into_iter().chain(self.applied.clone()).collect();
         self.publisher.send_replace(SecurityStatus {
             hash: xxh3_64(in_use.as_bytes()),
             warning: refusal.or(expiry).unwrap_or_default(),

@@ -65,6 +65,7 @@ impl PeerService {
         if let Some(authenticator) = &self.network.security.authenticator
             && let Err(denied) = authenticator.peer(&connection.evidence(request.headers()))
         {
+            connection.count_refusal();
             return Status::unauthenticated(denied.to_string()).into_http();
         }
         let protocol = PeerProtocol::ALL

@@ -18,8 +18,8 @@ pub struct Files {
     pub folder: PathBuf,
     pub ca: String,
     pub revoked: Option<String>,
-    /// The certificate and its key.
-    pub pair: Option<(String, String)>,
+    /// The certificate and its key. The other files count also if these cannot be read.
+    pub pair: Option<Result<(String, String), FileError>>,
 }
 
 impl Files {
@@ -31,7 +31,7 @@ impl Files {
             ca: read(Tls::CA)?,
             revoked: exists(Tls::REVOKED).then(|| read(Tls::REVOKED)).transpose()?,
             pair: match exists(Tls::CERTIFICATE) || exists(Tls::KEY) {
-                true => Some((read(Tls::CERTIFICATE)?, read(Tls::KEY)?)),
+                true => Some(read(Tls::CERTIFICATE).and_then(|chain| Ok((chain, read(Tls::KEY)?)))),
                 false => None,
             },
         })
@@ -65,7 +65,7 @@ impl Files {
     }
 
     pub fn own(&self, provider: &CryptoProvider) -> Result<Option<Arc<CertifiedKey>>, FileError> {
-        let Some((chain, key)) = &self.pair else {
+        let Some((chain, key)) = &self.pair.clone().transpose()? else {
             return Ok(None);
         };
         let chain = self.parse(Tls::CERTIFICATE, chain, "a certificate")?;

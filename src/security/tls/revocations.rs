@@ -16,16 +16,11 @@ pub fn check(new: &Files, old: &Files) -> Result<(), FileError> {
 }
 
 fn compare(new: &Files, old: &Files) -> Result<(), String> {
-    let (trusted, lists) = (subjects(new), versions(new)?);
-    if let Some(issuer) = lists.keys().find(|issuer| !trusted.contains(*issuer)) {
-        return Err(format!(
-            "it has a list of {issuer}, which is not in ca.crt; copy the list of this cluster"
-        ));
-    }
-    for (issuer, version) in versions(old)?.iter().filter(|(issuer, _)| trusted.contains(*issuer)) {
+    let (retired, lists) = (&subjects(old) - &subjects(new), versions(new)?);
+    for (issuer, version) in versions(old)?.iter().filter(|(issuer, _)| !retired.contains(*issuer)) {
         if lists.get(issuer) < Some(version) {
             return Err(format!(
-                "the list of {issuer} is missing, or older than the one in use; restore the newest one"
+                "the list of {issuer} is missing, or older than the one in use; the file needs the newest list of each CA"
             ));
         }
     }
@@ -34,7 +29,7 @@ fn compare(new: &Files, old: &Files) -> Result<(), String> {
 
 /// The names in `ca.crt`, and those of the intermediate CAs in `tls.crt`.
 fn subjects(files: &Files) -> BTreeSet<String> {
-    let texts = files.pair.iter().map(|(chain, _)| chain).chain([&files.ca]);
+    let texts = files.pair.iter().flatten().map(|(chain, _)| chain).chain([&files.ca]);
     let certificates = texts
         .flat_map(|text| CertificateDer::pem_slice_iter(text.as_bytes()))
         .flatten();
