@@ -301,8 +301,10 @@ pub const CONNECTION_START_MS: u64 = 5000;
 /// The connections that wait until a port accepts them. Above it, a client waits a second for each new attempt. The
 /// default of 128 is too low when all clients of a dead node arrive together.
 pub const LISTEN_BACKLOG: i32 = 4096;
-/// The maximum time for a TCP connection to a node. With TLS, the handshake gets the same time again.
+/// The maximum time for a TCP connection to a node.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// With TLS, this replaces [`CONNECTION_START_MS`] at the port for clients: thousands of them may connect at once.
+pub const CLIENT_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The number of TLS handshakes of a port that compute before other tasks get their turn.
 pub const HANDSHAKES_MAX: usize = 8;
 /// A connection that is not authenticated yet is closed after this number of bytes.

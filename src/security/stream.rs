@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, TlsStream};
 use tower::ServiceExt as _;
 
-use super::tls::{Tls, explain};
+use super::tls::{Revision, Tls, explain};
 use crate::limits;
 
 /// The first error of TLS on a connection. The HTTP libraries above it would report only that it was closed.
@@ -45,7 +45,7 @@ pub struct Secured {
     stream: TlsStream<TcpStream>,
     tls: Tls,
     /// The revision of `tls` with which the other side was verified.
-    verified: u64,
+    verified: Revision,
     failure: TlsFailure,
 }
 
@@ -145,7 +145,7 @@ async fn connect_any(address: &str) -> io::Result<TcpStream> {
 impl Secured {
     fn verify(&mut self) -> Result<(), rustls::Error> {
         let revision = self.tls.revision();
-        if revision != self.verified {
+        if self.verified.is_outdated_by(revision) {
             let (configs, chain) = (
                 self.tls.configs(),
                 self.stream.get_ref().1.peer_certificates().unwrap_or_default(),

@@ -35,8 +35,8 @@ struct Shared {
     current: RwLock<Arc<Configs>>,
     /// Open connections verify their certificates again when this changes.
     revision: AtomicU64,
-    /// The number of the [`CERTIFICATE_CHECK_INTERVAL`] of the last reload.
-    last_check_period: AtomicU64,
+    /// The time of the last reload in seconds, so that connections need not read the clock.
+    reloaded_at: AtomicU64,
 }
 
 impl fmt::Debug for Tls {
@@ -95,7 +95,7 @@ impl Tls {
             role,
             current: Arc::new(configs).into(),
             revision: AtomicU64::default(),
-            last_check_period: AtomicU64::default(),
+            reloaded_at: SystemClock.now().as_secs().into(),
         })))
     }
 
@@ -105,7 +105,7 @@ impl Tls {
     /// # Errors
     /// As for the first load. The old certificates stay in use.
     pub fn reload(&self) -> Result<bool, FileError> {
-        self.schedule_expiry_check();
+        self.0.reloaded_at.store(SystemClock.now().as_secs(), Ordering::Relaxed);
         let files = Files::read(&self.0.folder)?;
         let parts = files.parts(&self.configs().files);
         self.apply(files).inspect_err(|error| {
@@ -113,14 +113,6 @@ impl Tls {
                 tracing::warn!("the other new files are in use, except for {error}");
             }
         })
-    }
-
-    /// Makes open connections verify their certificates once in each [`CERTIFICATE_CHECK_INTERVAL`].
-    fn schedule_expiry_check(&self) {
-        let period = SystemClock.now().as_secs() / CERTIFICATE_CHECK_INTERVAL.as_secs();
-        if self.0.last_check_period.swap(period, Ordering::Relaxed) != period {
-            self.0.revision.fetch_add(1, Ordering::Release);
-        }
     }
 
     fn apply(&self, files: Files) -> Result<bool, FileError> {
@@ -162,7 +154,24 @@ impl Tls {
         Arc::clone(&self.0.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    pub(super) fn revision(&self) -> u64 {
-        self.0.revision.load(Ordering::Acquire)
+    pub(super) fn revision(&self) -> Revision {
+        Revision {
+            files: self.0.revision.load(Ordering::Acquire),
+            seconds: self.0.reloaded_at.load(Ordering::Relaxed),
+        }
+    }
+}
+
+/// The files and the time of a check of a certificate.
+#[derive(Clone, Copy)]
+pub(super) struct Revision {
+    files: u64,
+    seconds: u64,
+}
+
+impl Revision {
+    /// Whether a check must be repeated. Each connection has its own time, so they do not all compute at once.
+    pub const fn is_outdated_by(self, now: Self) -> bool {
+        self.files != now.files || now.seconds >= self.seconds + CERTIFICATE_CHECK_INTERVAL.as_secs()
     }
 }

@@ -50,8 +50,10 @@ impl Bounds {
     pub fn for_clients(connections_max: usize, security: &Security) -> Self {
         Self {
             connections_max,
-            start_max: Duration::from_millis(limits::CONNECTION_START_MS),
-
+            start_max: match security.credentials.tls {
+                Some(_) => limits::CLIENT_HANDSHAKE_TIMEOUT,
+                None => Duration::from_millis(limits::CONNECTION_START_MS),
+            },
             is_for_peers: false,
             security: security.clone(),
         }
@@ -61,6 +63,7 @@ impl Bounds {
     pub fn for_peers(connections_max: usize, security: &Security) -> Self {
         Self {
             is_for_peers: true,
+            start_max: Duration::from_millis(limits::CONNECTION_START_MS),
             ..Self::for_clients(connections_max, security)
         }
     }

@@ -108,9 +108,9 @@ async fn search_until_admitted(
     credentials: &Credentials,
 ) -> Result<Client, Failure> {
     check_ports(config).await?;
-    let (wanted, mut said) = (config.cluster.as_ref().unwrap_or(&config.node.cluster), None);
+    let (mut wanted, mut said) = (config.cluster.as_ref().unwrap_or(&config.node.cluster).clone(), None);
     loop {
-        let (cluster, members) = match methods.find_cluster(wanted, credentials).await {
+        let (cluster, members) = match methods.find_cluster(&wanted, credentials).await {
             Ok(found) => found,
             Err(reason) => {
                 if said.as_ref() != Some(&reason) {
@@ -123,6 +123,8 @@ async fn search_until_admitted(
                 continue;
             }
         };
+        // This cluster may admit the node without a reply, so later attempts must not go to another one.
+        wanted = cluster.to_string();
         let client = Client::connect_with(members, credentials.clone()).await?;
         client.use_cluster(cluster);
         let attempt = async {

@@ -1,5 +1,7 @@
 //! Administration calls: unary, on the same connection as the lock requests.
 
+use std::sync::Arc;
+
 use tonic::{Code, Status};
 
 use super::connection::Connection;
@@ -19,7 +21,7 @@ impl Connection {
     /// # Errors
     /// [`AdminError`].
     pub async fn administer(
-        &self,
+        self: &Arc<Self>,
         request: AdminRequest,
         cluster: ClusterId,
         timer: BoxFuture<'static, ()>,

@@ -2,12 +2,15 @@
 //!
 //! All calls that wait for the same connection attempt get its error, and so do calls in the next moment: otherwise
 //! each call would try to reach a node that is down. There is no reconnect in the background; the next call connects.
+//!
+//! An attempt outlives its calls. If thousands of clients connect at once, a TLS handshake takes longer than a call
+//! waits; if they all started again, none would ever complete.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use http::Uri;
-use tokio::sync::{Mutex as AsyncMutex, mpsc};
+use tokio::sync::{mpsc, watch};
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
@@ -44,13 +47,28 @@ pub struct Connection {
     spawn: Arc<dyn Spawn>,
     listeners: Arc<Listeners>,
     live: Mutex<Option<Arc<Pipeline>>>,
-    /// Locked while connecting; contains the last attempt that failed.
-    connecting: AsyncMutex<Option<Failed>>,
+    last_attempt: Mutex<Option<Attempt>>,
 }
 
-struct Failed {
+/// An attempt to connect, which runs in its own task.
+#[derive(Clone)]
+struct Attempt {
+    began: Duration,
+    end: watch::Receiver<Option<Ended>>,
+}
+
+struct Ended {
     at: Duration,
-    error: CallError,
+    result: Result<(), CallError>,
+}
+
+impl Attempt {
+    fn is_over(&self, now: Duration) -> bool {
+        match &*self.end.borrow() {
+            Some(ended) => ended.result.is_ok() || now >= ended.at + RECONNECT_PAUSE,
+            None => false,
+        }
+    }
 }
 
 impl Connection {
@@ -64,7 +82,7 @@ impl Connection {
             spawn: Arc::clone(&caller.spawn),
             listeners: Arc::clone(&caller.listeners),
             live: Mutex::default(),
-            connecting: AsyncMutex::default(),
+            last_attempt: Mutex::default(),
         }
     }
 
@@ -108,7 +126,10 @@ impl Connection {
     }
 
     /// Waits for an open stream, and for a place in its send queue.
-    async fn wait_for_place(&self, timer: &mut BoxFuture<'static, ()>) -> Result<(Arc<Pipeline>, Place), CallError> {
+    async fn wait_for_place(
+        self: &Arc<Self>,
+        timer: &mut BoxFuture<'static, ()>,
+    ) -> Result<(Arc<Pipeline>, Place), CallError> {
         let pipeline = tokio::select! {
             biased;
             pipeline = self.pipeline() => pipeline?,
@@ -126,7 +147,7 @@ impl Connection {
     ///
     /// # Errors
     /// [`CallError::Unreachable`] or [`CallError::Lost`].
-    pub async fn status(&self, timer: BoxFuture<'static, ()>) -> Result<NodeStatus, CallError> {
+    pub async fn status(self: &Arc<Self>, timer: BoxFuture<'static, ()>) -> Result<NodeStatus, CallError> {
         let ask = async {
             let pipeline = self.pipeline().await?;
             let mut client = self
@@ -152,34 +173,45 @@ impl Connection {
     }
 
     /// The open stream; opens one if there is none.
-    pub(super) async fn pipeline(&self) -> Result<Arc<Pipeline>, CallError> {
-        if let Some(live) = self.live() {
-            return Ok(live);
-        }
-        let mut failed = self.connecting.lock().await;
-        if let Some(live) = self.live() {
-            return Ok(live);
-        }
-        if let Some(failed) = &*failed
-            && self.clock.now() < failed.at + RECONNECT_PAUSE
-        {
-            return Err(failed.error.clone());
-        }
-        // Boxed, because it is large and rarely needed.
-        match Box::pin(self.open()).await {
-            Ok(pipeline) => {
-                let pipeline = Arc::new(pipeline);
-                *self.live.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&pipeline));
-                Ok(pipeline)
+    pub(super) async fn pipeline(self: &Arc<Self>) -> Result<Arc<Pipeline>, CallError> {
+        let Attempt { began, mut end } = {
+            let mut last = self.last_attempt.lock().unwrap_or_else(PoisonError::into_inner);
+            last.take_if(|last| last.is_over(self.clock.now()));
+            if let Some(live) = self.live() {
+                return Ok(live);
             }
-            Err(error) => {
-                let at = self.clock.now();
-                *failed = Some(Failed {
-                    at,
-                    error: error.clone(),
-                });
-                Err(error)
-            }
+            last.get_or_insert_with(|| self.start_attempt()).clone()
+        };
+        // After this time, calls go to other nodes.
+        let left = (began + 2 * limits::CONNECT_TIMEOUT).saturating_sub(self.clock.now());
+        tokio::select! {
+            biased;
+            _ = end.wait_for(Option::is_some) => {}
+            () = self.clock.sleep(left) => {}
+        }
+        self.live()
+            .ok_or_else(|| match end.borrow().as_ref().map(|ended| &ended.result) {
+                Some(Err(error)) => error.clone(),
+                Some(Ok(())) => self.unreachable("it has closed the connection".to_owned()),
+                None => self.unreachable("it does not answer".to_owned()),
+            })
+    }
+
+    fn start_attempt(self: &Arc<Self>) -> Attempt {
+        let (this, (ended, end)) = (Arc::clone(self), watch::channel(None));
+        let attempt = async move {
+            let result = this.open().await.map(|pipeline| {
+                *this.live.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(pipeline));
+            });
+            ended.send_replace(Some(Ended {
+                at: this.clock.now(),
+                result,
+            }));
+        };
+        self.spawn.spawn("client connect", Box::pin(attempt));
+        Attempt {
+            began: self.clock.now(),
+            end,
         }
     }
 
@@ -198,7 +230,10 @@ impl Connection {
     /// The timeout is for the connection and the stream together: a suspended node accepts connections but sends
     /// nothing.
     async fn open(&self) -> Result<Pipeline, CallError> {
-        let timeout = limits::CONNECT_TIMEOUT * if self.credentials.tls.is_some() { 2 } else { 1 };
+        let timeout = match self.credentials.tls {
+            Some(_) => limits::CLIENT_HANDSHAKE_TIMEOUT,
+            None => limits::CONNECT_TIMEOUT,
+        };
         let failure = TlsFailure::default();
         let pipeline = tokio::select! {
             biased;

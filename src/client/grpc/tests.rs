@@ -207,6 +207,19 @@ async fn a_port_that_accepts_and_says_nothing_is_unreachable() {
     assert!(matches!(call.await.unwrap(), Err(CallError::Unreachable { .. })));
 }
 
+/// Symptom: none of 2,000 clients with TLS connected. Each call that timed out took its handshake with it.
+#[tokio::test]
+async fn an_attempt_to_connect_outlives_its_call() {
+    let (mut double, caller) = (Double::start().await, caller());
+    let call = caller.call(&double.address.to_string(), CallOptions::default(), get("1"), LONG);
+    assert!(futures_util::FutureExt::now_or_never(call).is_none());
+    tokio::select! {
+        biased;
+        _ = double.stream() => {}
+        () = SystemClock.sleep(LONG) => panic!("the attempt has ended with its call"),
+    }
+}
+
 #[tokio::test]
 async fn a_refusal_comes_with_all_that_routing_needs() {
     let (mut double, caller) = (Double::start().await, caller());
