@@ -37,6 +37,8 @@ class Client:
             try:
                 return step()
             except ssl.SSLWantReadError:
+                # The node may have asked for another key exchange.
+                self.send()
                 assert self.incoming.write(self.socket.recv(65536)), "the node has closed a connection"
 
 

@@ -127,7 +127,15 @@ impl Configs {
             deprecated,
             reason = "ring has no post-quantum key exchange; see the decision in ARCHITECTURE.md"
         )]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let mut provider = rustls::crypto::ring::default_provider();
+        // rustls would prefer P-384 in any order, and that doubles the time of a handshake. Nodes accept it, because
+        // other clients begin with it.
+        if role != Role::Node {
+            provider
+                .kx_groups
+                .retain(|group| group.name() != rustls::NamedGroup::secp384r1);
+        }
+        let provider = Arc::new(provider);
         let (trust, own) = (Trust::new(&files, node_name, &provider)?, files.own(&provider)?);
         let chain = own.as_ref().map_or(&[][..], |own| &own.cert);
         if role == Role::Node {
