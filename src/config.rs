@@ -3,6 +3,8 @@
 //! `cli` reads the settings from flags, variables and files. They are validated here, so that the same rules
 //! apply to all ways to create a node. Only the format of addresses is checked; names are not resolved.
 
+mod error;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 use std::str::FromStr;
@@ -10,7 +12,8 @@ use std::time::Duration;
 
 use crate::clock::millis;
 use crate::limits;
-use crate::types::{ClusterId, NodeId, list_nodes};
+use crate::types::{NodeId, list_nodes};
+pub use error::ConfigError;
 
 /// The default name of a cluster.
 pub const CLUSTER_DEFAULT: &str = "kapu";
@@ -19,7 +22,11 @@ pub const CLIENT_ADDRESS_DEFAULT: &str = "127.0.0.1:2070";
 /// The default address for peers. A single node does not listen there.
 pub const PEER_ADDRESS_DEFAULT: &str = "127.0.0.1:2071";
 /// The default number of partitions of a new cluster.
-pub const PARTITIONS_DEFAULT: u32 = 1;
+pub const PARTITIONS_DEFAULT: u32 = 16;
+/// The default number of replicas of a partition.
+pub const REPLICATION_DEFAULT: usize = 3;
+/// The default of [`NodeConfig::replace_after`]: enough to restart a machine.
+pub const REPLACE_AFTER_DEFAULT: Duration = Duration::from_mins(5);
 /// The default priority of a node, which is also that of the first voters of a cluster.
 pub const PRIORITY_DEFAULT: u8 = 1;
 /// The default of the minimum time that a follower waits for a leader.
@@ -57,6 +64,13 @@ pub struct NodeConfig {
     pub priority: u8,
     /// The number of partitions of the cluster. Fixed when its data is created.
     pub partitions: u32,
+    /// The number of replicas of each partition. Most nodes must agree to raise it, and all to lower it. `None` keeps
+    /// it.
+    pub replication: Option<usize>,
+    /// Nodes that may fail together have the same zone. If possible, the replicas of a partition are in different ones.
+    pub zone: String,
+    /// While this node leads the system partition, it replaces the replicas of nodes that are silent for this time.
+    pub replace_after: Duration,
     /// Start even if the other nodes have refused this data directory by mistake.
     pub ignore_refusal: bool,
     /// The duration of a tick.
@@ -126,7 +140,7 @@ pub struct Keeping {
     /// Rows are saved when this number of rows has changed. It is greater than the number of callers in most clusters,
     /// so locks that are held only for a short time are not saved,
     pub save_rows: usize,
-    /// or this number of ticks after the last time, if entries were applied.
+    /// and once in this number of ticks, if entries were applied.
     pub save_ticks: u32,
     /// The minimum number of entries that one compaction of the log removes.
     pub compact_entries: u64,
@@ -154,116 +168,6 @@ impl Default for Keeping {
     }
 }
 
-/// Why a setting is invalid, with its value and what to do.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ConfigError {
-    /// The cluster name is empty, too long or not printable.
-    #[error("the cluster name {0:?} is invalid; give 1 to {max} printable bytes", max = limits::CLUSTER_BYTES_MAX)]
-    Cluster(String),
-    /// The name of a new cluster would be the id of another one, which clients could not distinguish.
-    #[error(
-        "{0} is the id of a cluster, not a name. To create a new cluster, give a name, such as billing, or unset KAPU_CLUSTER"
-    )]
-    ClusterId(ClusterId),
-    /// The node id is zero.
-    #[error("node id 0 is reserved; number the nodes from 1")]
-    NodeIdZero,
-    /// The node id is so high that the cluster could not assign further ones.
-    #[error("node id {0} is too high; the first nodes of a cluster have ids up to {max}", max = limits::FOUNDER_ID_MAX)]
-    NodeIdTooHigh(NodeId),
-    /// An item of the peer list is not `ID=ADDR`.
-    #[error("peer {0:?} is invalid; give ID=HOST:PORT, such as 2=10.0.0.2:2071")]
-    Peer(String),
-    /// The peer list contains a node id twice.
-    #[error("the peer list contains node {0} twice; use a different id for each node")]
-    DuplicatePeer(NodeId),
-    /// The peer list contains an address twice.
-    #[error("nodes {0} and {1} have the same peer address {2}; use a different address for each node")]
-    DuplicateAddress(NodeId, NodeId, String),
-    /// The peer list does not contain this node.
-    #[error("the peer list ({listed}) does not contain this node, {node}; add it to the list, or correct --node-id")]
-    NotListed {
-        /// This node.
-        node: NodeId,
-        /// The ids in the list.
-        listed: String,
-    },
-    /// So many founders are excluded that the others could found another cluster.
-    #[error(
-        "with --found-without, only {0} of {1} nodes remain, which is not a majority: the other nodes could found another cluster. Correct --peers instead"
-    )]
-    FoundersTooFew(usize, usize),
-    /// There is a peer list, but no node id.
-    #[error("the peer list contains {0} nodes; give the id of this one with --node-id")]
-    WhichNode(usize),
-    /// An excluded founder is not in the peer list, or is this node.
-    #[error("--found-without cannot exclude node {0}; give the id of another node in --peers")]
-    FoundWithout(NodeId),
-    /// There are both a peer list and a cluster to join.
-    #[error("give either --peers, to create a new cluster, or --join, to join an existing one, but not both")]
-    JoinWithPeers,
-    /// There are more nodes than a cluster may have.
-    #[error("a cluster cannot have {0} nodes; the maximum is {max}", max = limits::NODES_MAX)]
-    TooManyNodes(usize),
-    /// An address is not `HOST:PORT`.
-    #[error("{what} {address:?} is invalid: {reason}; give HOST:PORT, such as {CLIENT_ADDRESS_DEFAULT}")]
-    Address {
-        /// The name of the setting.
-        what: &'static str,
-        /// Its value.
-        address: String,
-        /// What is wrong with it.
-        reason: &'static str,
-    },
-    /// The address for peers is a wildcard address.
-    #[error(
-        "other nodes cannot connect to the wildcard address {0}; give the address of this node with --peer-advertise HOST:PORT"
-    )]
-    PeerAdvertise(String),
-    /// The address for clients is a wildcard address.
-    #[error(
-        "clients cannot connect to the wildcard address {0}; give the address of this node with --advertise HOST:PORT"
-    )]
-    Advertise(String),
-    /// Only this machine can connect to the address for clients, but a peer is on another one.
-    #[error(
-        "the peer address {peer} is for a cluster on several machines, but only this machine can connect to the client address {client}; give an address \
-         that all clients can reach with --listen HOST:PORT"
-    )]
-    LocalClientAddress {
-        /// The address for clients.
-        client: String,
-        /// The peer address.
-        peer: String,
-    },
-    /// Other nodes are on other machines, and cannot connect to this one.
-    #[error(
-        "the other nodes, such as the one at {other}, cannot connect to the loopback address {own}; give --listen and --peer-listen with addresses of \
-         this machine that they can reach"
-    )]
-    LocalPeerAddress {
-        /// The peer address of this node.
-        own: String,
-        /// That of another member.
-        other: String,
-    },
-    /// The number of partitions is outside of the limits.
-    #[error("the number of partitions is {0}; give 1 to {max}", max = limits::PARTITIONS_MAX)]
-    Partitions(u32),
-    /// The election timeout is outside of the limits.
-    #[error(
-        "the election timeout is {0:?}; give {min}ms to {max}ms",
-        min = limits::ELECTION_TIMEOUT_MS_MIN, max = limits::ELECTION_TIMEOUT_MS_MAX
-    )]
-    ElectionTimeout(Duration),
-    /// The log engine is unknown.
-    #[error("there is no log engine {0:?}; give ring, redb or sqlite")]
-    LogEngine(String),
-    /// The number of threads is outside of the limits.
-    #[error("the number of threads is {0}; give 1 to {max}", max = limits::THREADS_MAX)]
-    Threads(usize),
-}
-
 impl NodeConfig {
     /// The settings of one of the first `voters` of a new cluster with one partition. All other settings have their
     /// defaults. Clients get the peer address, if there are any.
@@ -280,7 +184,10 @@ impl NodeConfig {
             known_members: BTreeMap::new(),
             peer_address: address,
             priority: PRIORITY_DEFAULT,
-            partitions: PARTITIONS_DEFAULT,
+            partitions: 1,
+            replication: None,
+            zone: String::new(),
+            replace_after: REPLACE_AFTER_DEFAULT,
             ignore_refusal: false,
             tick: ELECTION_TIMEOUT_DEFAULT / ELECTION_TICKS,
             heartbeat_ticks: HEARTBEAT_TICKS,
@@ -322,6 +229,18 @@ impl NodeConfig {
         let allowed = limits::ELECTION_TIMEOUT_MS_MIN..=limits::ELECTION_TIMEOUT_MS_MAX;
         if !allowed.contains(&millis(timeout)) {
             return Err(ConfigError::ElectionTimeout(timeout));
+        }
+        if self.replace_after < 4 * timeout {
+            return Err(ConfigError::ReplaceAfter(self.replace_after, 4 * timeout));
+        }
+        if let Some(wrong) = self
+            .replication
+            .filter(|count| !(1..=limits::REPLICATION_MAX).contains(count))
+        {
+            return Err(ConfigError::Replication(wrong));
+        }
+        if self.zone.len() > limits::ZONE_BYTES_MAX || self.zone.contains(char::is_control) {
+            return Err(ConfigError::Zone(self.zone));
         }
         Ok(self)
     }

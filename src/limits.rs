@@ -48,8 +48,25 @@ pub const STAMP_PAUSE_MS_MAX: u64 = 55 * 1000;
 
 /// The maximum id of a founder. Higher ids are for nodes that join later.
 pub const FOUNDER_ID_MAX: u64 = 1 << 32;
-/// The maximum number of nodes in a cluster.
-pub const NODES_MAX: usize = 9;
+/// The maximum number of nodes in a cluster. Each of them is connected to all others.
+pub const NODES_MAX: usize = 200;
+/// The maximum number of voters that the cluster map gives a partition.
+pub const REPLICATION_MAX: usize = 5;
+/// The maximum number of members of a partition with keys: its old voters and its new ones.
+pub const PARTITION_MEMBERS_MAX: usize = 2 * REPLICATION_MAX;
+/// The maximum length of the name of a zone, in bytes.
+pub const ZONE_BYTES_MAX: usize = 32;
+/// The maximum number of replicas that move to one node at the same time. Others wait, except for the repairs of
+/// partitions that are moving already.
+pub const NODE_MOVES_MAX: usize = 16;
+/// The maximum number of partitions that one command of the cluster map moves, or marks as moved. While this number of
+/// partitions is moving, no further move begins only to balance the load.
+pub const MOVES_MAX: usize = 256;
+/// The number of partitions whose placements share a row.
+pub const PLACEMENTS_PER_ROW: usize = 64;
+/// The maximum number of sleeping replicas that an event loop wakes between two node heartbeats because a peer has
+/// failed or returned. Others wait, unless they get a request.
+pub const WAKES_MAX: usize = 128;
 /// The number of failed attempts to contact an excluded founder (`--found-without`) before the others continue without
 /// it. They take at least two seconds.
 pub const ABSENT_TRIES_MIN: u32 = 8;
@@ -68,7 +85,7 @@ pub const ID_RANGES_MAX: usize = 1024;
 /// clocks of all other nodes.
 pub const HLC_AHEAD_MS_MAX: u64 = 1000;
 /// The maximum number of partitions in a cluster.
-pub const PARTITIONS_MAX: u32 = 1024;
+pub const PARTITIONS_MAX: u32 = 16 * 1024;
 /// The maximum length of a cluster's name, in bytes.
 pub const CLUSTER_BYTES_MAX: usize = 64;
 /// The minimum election timeout, in milliseconds. With a shorter one, a tick would be shorter than a slow fsync.
@@ -122,6 +139,8 @@ pub const LOG_TAIL_BYTES_MAX: usize = 1024 * 1024;
 pub const LOG_ENTRIES_KEPT_MAX: u64 = 256 * 1024;
 /// The maximum size of the entries that a partition keeps for unreachable followers, in bytes.
 pub const LOG_BYTES_KEPT_MAX: u64 = 64 * 1024 * 1024;
+/// The number of entries that all partitions of a node together may keep only to compact their logs less often.
+pub const UNCOMPACTED_ENTRIES_MAX: u64 = 64 * 1024;
 /// The maximum number of missing entries with which a learner counts as up to date, and may become a voter.
 pub const CAUGHT_UP_ENTRIES_MAX: u64 = 1024;
 /// The maximum size of the entries that are applied at once, in bytes.
@@ -136,6 +155,8 @@ pub const SNAPSHOT_ROWS_BYTES_MAX: usize = 128 * 1024;
 /// The maximum number of snapshot messages that a replica requests between two ticks. This limits the network bandwidth
 /// of a transfer.
 pub const SNAPSHOT_MESSAGES_PER_TICK_MAX: u32 = 16;
+/// The maximum number of received messages of a snapshot that wait for the disk. They share one sync.
+pub const SNAPSHOT_WRITES_MAX: usize = 64;
 /// The maximum number of snapshots that a node receives at the same time. Other partitions wait.
 pub const SNAPSHOTS_RECEIVED_MAX: usize = 4;
 /// The number of ticks after which missing rows are requested again.
@@ -246,7 +267,7 @@ pub const PAGE_ITEMS_MAX: usize = 1000;
 pub const ETCD_LIST_ITEMS_MAX: usize = 64 * 1024;
 
 /// The maximum number of endpoints that a client knows, configured and learned ones together, and of its connections.
-pub const CLIENT_ENDPOINTS_MAX: usize = 32;
+pub const CLIENT_ENDPOINTS_MAX: usize = 256;
 /// The maximum length of an endpoint: a DNS name of 253 bytes, a colon, and a port.
 pub const ENDPOINT_BYTES_MAX: usize = 259;
 
@@ -275,7 +296,7 @@ pub const EARLIER_LIVES_MAX: usize = 1_024;
 pub const TERMS_SKIPPED_MAX: u64 = 65_535;
 /// The maximum number of nodes whose disks and addresses a node keeps. Above it, nodes that are not members are
 /// removed.
-pub const PEERS_HEARD_MAX: usize = 64;
+pub const PEERS_HEARD_MAX: usize = 2 * NODES_MAX;
 /// The maximum interval between two frames to a peer, in milliseconds. A longer silence shows that the connection or
 /// the node has failed.
 pub const PEER_SILENT_MS: u64 = 250;
@@ -286,14 +307,14 @@ pub const PEER_ALIVE_MS: u64 = 4 * PEER_SILENT_MS;
 /// were its own predecessor, it would have ended by then.
 pub const DISK_SHARED_MS_MAX: u64 = 5 * PEER_ALIVE_MS;
 /// The maximum number of waiting messages for one peer. Above it they are dropped; Raft sends them again.
-pub const PEER_QUEUE_MESSAGES_MAX: usize = 8 * 1024;
+pub const PEER_QUEUE_MESSAGES_MAX: usize = 32 * 1024;
 /// The maximum size of the entries that wait for one peer, in bytes. Above it, messages are dropped.
 pub const PEER_QUEUE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The maximum number of client connections of a node.
 pub const CLIENT_CONNECTIONS_MAX: usize = 64 * 1024;
 /// The maximum number of peer connections of a node: two for each peer (frames, and forwarded requests), and broken
 /// ones that are not detected yet.
-pub const PEER_CONNECTIONS_MAX: usize = 64;
+pub const PEER_CONNECTIONS_MAX: usize = 512;
 /// The file descriptors that are reserved for peer connections, files, listeners and the runtime.
 pub const DESCRIPTORS_RESERVED: usize = 2 * PEER_CONNECTIONS_MAX;
 /// The maximum time in which a new connection must start HTTP, in milliseconds. After that it is closed.
@@ -341,9 +362,9 @@ pub const MEMBERSHIP_BYTES_MAX: usize = 64 + NODES_MAX * (ADDRESS_BYTES_MAX + 16
 pub const STATUS_NODES_MAX: usize = PEERS_HEARD_MAX;
 /// The maximum size of one partition in a status: numbers, its members, and the leader's information about each of
 /// them.
-pub const PARTITION_STATUS_BYTES_MAX: usize = 192 + MEMBERSHIP_BYTES_MAX + NODES_MAX * 32;
+pub const PARTITION_STATUS_BYTES_MAX: usize = 256 + PARTITION_MEMBERS_MAX * (ADDRESS_BYTES_MAX + 48);
 /// The maximum size of a node's status, in bytes. A client refuses greater ones.
-pub const STATUS_BYTES_MAX: usize = 4 * 1024 * 1024;
+pub const STATUS_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The maximum size of one group commit, in bytes.
 pub const GROUP_COMMIT_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -388,7 +409,7 @@ const _: () = {
     assert!(HELD_LOCK_COST_BYTES <= WAITER_COST_BYTES);
     // After a change of leader, all waiters of a client repeat their requests at once.
     assert!(PIPELINE_WAITERS_MAX * 2 <= PENDING_REQUESTS_MAX);
-    assert!(PEER_CONNECTIONS_MAX > NODES_MAX * 4);
+    assert!(PEER_CONNECTIONS_MAX > NODES_MAX * 2 + 64);
     assert!(RESOURCE_BYTES_MAX + OWNER_BYTES_MAX + INFO_BYTES_MAX + 256 <= REQUEST_BYTES_MAX);
     assert!(REQUEST_BYTES_MAX <= COMMAND_BYTES_MAX);
     // The smallest request has more than 12 bytes on the wire.
@@ -397,8 +418,13 @@ const _: () = {
     assert!(COMMAND_BYTES_MAX <= ENTRY_COMMAND_BYTES_MAX);
     assert!(ENTRY_COMMAND_BYTES_MAX + ENTRY_COMMANDS_MAX * 16 <= ENTRY_BYTES_MAX);
     assert!(NODES_MAX <= CLIENT_ENDPOINTS_MAX);
-    // The members of two memberships during a change, and room for nodes that join.
-    assert!(NODES_MAX * 4 <= PEERS_HEARD_MAX);
+    // A membership counts its members in one byte, and one command founds the cluster.
+    assert!(NODES_MAX <= u8::MAX as usize && NODES_MAX * (ADDRESS_BYTES_MAX + 32) <= COMMAND_BYTES_MAX);
+    assert!(NODES_MAX * (2 * ADDRESS_BYTES_MAX + ZONE_BYTES_MAX + 96) + ID_RANGES_MAX * 24 <= ROW_VALUE_BYTES_MAX);
+    assert!(PLACEMENTS_PER_ROW * (NODES_MAX + PARTITION_MEMBERS_MAX + 8) * 11 <= ROW_VALUE_BYTES_MAX);
+    assert!(MOVES_MAX * (REPLICATION_MAX + 2) * 11 <= COMMAND_BYTES_MAX);
+    // A node heartbeat for all partitions fits into one frame.
+    assert!(PARTITIONS_MAX as usize * 128 < FRAME_BYTES_MAX);
     assert!(OWNER_BYTES_MAX + INFO_BYTES_MAX + ADDRESS_BYTES_MAX + 1024 <= REPLY_BYTES_MAX);
     assert!(RESOURCE_BYTES_MAX + OWNER_BYTES_MAX + INFO_BYTES_MAX + 256 <= LIST_BYTES_MAX);
     assert!(LIST_BYTES_MAX * 2 <= REPLY_BYTES_MAX);
@@ -409,17 +435,17 @@ const _: () = {
     // itself.
     assert!(
         (PARTITIONS_MAX as usize + 1) * PARTITION_STATUS_BYTES_MAX
-            + STATUS_NODES_MAX * (2 * ADDRESS_BYTES_MAX + 64)
+            + STATUS_NODES_MAX * (3 * ADDRESS_BYTES_MAX + ZONE_BYTES_MAX + 128)
             + 4 * 1024
             <= STATUS_BYTES_MAX
     );
     assert!(MEMBERSHIP_BYTES_MAX <= ENTRY_BYTES_MAX);
     assert!(ADDRESS_BYTES_MAX <= ENDPOINT_BYTES_MAX);
-    // A row of maximum size fits into one frame, and so does one message of each partition.
+    // A row of maximum size fits into one frame, and one message of each partition into the queue.
     assert!(
         ROW_KEY_BYTES_MAX * 2 + ROW_VALUE_BYTES_MAX + SNAPSHOT_ROWS_BYTES_MAX + MEMBERSHIP_BYTES_MAX <= FRAME_BYTES_MAX
     );
-    assert!((PARTITIONS_MAX as usize) < FRAME_MESSAGES_MAX);
+    assert!((PARTITIONS_MAX as usize) < PEER_QUEUE_MESSAGES_MAX);
     assert!(RESOURCE_BYTES_MAX <= ROW_KEY_BYTES_MAX && OWNER_BYTES_MAX + 1024 <= ROW_VALUE_BYTES_MAX);
     // A follower can accept everything that its leader may have in flight.
     assert!(APPENDS_IN_FLIGHT_MAX <= PENDING_MESSAGES_MAX);

@@ -257,8 +257,8 @@ pub trait StateMachine: Send {
     fn next_deadline(&self) -> Option<LogTime> {
         None
     }
-    /// A command that must be applied before all others, if the state needs one. A leader proposes it before its next
-    /// command, until this returns `None`. It must be idempotent.
+    /// A command that must be applied before all others, if the state needs one. A leader proposes it when it begins,
+    /// and before its next command, until this returns `None`. It must be idempotent.
     fn opening(&self) -> Option<Bytes> {
         None
     }

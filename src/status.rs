@@ -32,13 +32,16 @@ pub struct NodeStatus {
     pub map_revision: u64,
     /// The commands and formats that the cluster uses.
     pub level: FeatureLevel,
+    /// The number of replicas of each partition, if there are enough nodes.
+    pub replication: u32,
     /// The id of the node.
     pub node_id: NodeId,
     /// Its client address.
     pub client_address: String,
     /// The members of all partitions.
     pub nodes: Vec<NodeInfo>,
-    /// All partitions with keys.
+    /// All partitions with keys, in order. Of those that it does not [hold](PartitionStatus::has_state), the node knows
+    /// only the leaders.
     pub partitions: Vec<PartitionStatus>,
     /// The system partition, which replicates the cluster map.
     pub system: Option<PartitionStatus>,
@@ -58,12 +61,13 @@ impl NodeStatus {
     /// This node's replica of `partition`.
     #[must_use]
     pub fn replica(&self, partition: PartitionId) -> Option<&PartitionStatus> {
-        self.replicas().find(|replica| replica.partition == partition)
+        let replica = self.partitions.get(partition.0 as usize).or(self.system.as_ref());
+        replica.filter(|replica| replica.partition == partition)
     }
 }
 
 /// The information of a node about a member.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeInfo {
     /// The node.
     pub node: NodeId,
@@ -75,6 +79,18 @@ pub struct NodeInfo {
     pub priority: u8,
     /// Whether it is being removed according to the cluster map.
     pub is_leaving: bool,
+    /// Whether it gives its replicas away, or has done so.
+    pub is_draining: bool,
+    /// Its zone; empty if none was given.
+    pub zone: String,
+    /// The number of replicas that are moving to it or away from it.
+    pub moves: u32,
+    /// The recent requests per second in the partitions that it leads.
+    pub load: u64,
+    /// The number of partitions with keys that the cluster map places on it.
+    pub replicas: u32,
+    /// How many of them have no leader.
+    pub leaderless: u32,
 }
 
 /// The status of one partition on a node.
@@ -106,4 +122,12 @@ pub struct PartitionStatus {
     pub applied_at: Option<Hlc>,
     /// The memory of the state on this node, in bytes.
     pub state_bytes: u64,
+}
+
+impl PartitionStatus {
+    /// Whether the node has a replica of this partition.
+    #[must_use]
+    pub fn has_state(&self) -> bool {
+        self.membership.has_state(self.last)
+    }
 }

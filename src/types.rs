@@ -156,7 +156,7 @@ impl PartitionId {
         Self(partitions)
     }
 
-    /// All partitions of which each node has a replica, including the system partition.
+    /// All partitions of a cluster, including the system partition.
     pub fn all(partitions: u32) -> impl Iterator<Item = Self> + Clone {
         (0..=Self::system(partitions).0).map(Self)
     }

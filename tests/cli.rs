@@ -156,8 +156,11 @@ fn settings_of_a_node_that_cannot_be_used_are_refused_with_what_to_do() {
         (vec!["--peers", "a:1"], vec!["\"a:1\"", "ID=HOST:PORT"]),
         (vec!["--listen", "localhost"], vec!["\"localhost\"", "no port"]),
         (vec!["--listen", "127.0.0.1:0"], vec!["port 0"]),
-        (vec!["--partitions", "0"], vec!["partitions is 0", "1 to 1024"]),
-        (vec!["--partitions", "1025"], vec!["partitions is 1025", "1 to 1024"]),
+        (vec!["--replication", "6"], vec!["replication is 6", "1 to 5"]),
+        (vec!["--zone", "a\nb"], vec!["zone", "32 printable bytes"]),
+        (vec!["--replace-after", "1s"], vec!["--replace-after is 1s", "1.6s"]),
+        (vec!["--partitions", "0"], vec!["partitions is 0", "1 to 16384"]),
+        (vec!["--partitions", "16385"], vec!["partitions is 16385", "1 to 16384"]),
         (vec!["--partitions", "many"], vec!["many"]),
         (vec!["--threads", "0"], vec!["threads is 0"]),
         (vec!["--cluster", ""], vec!["cluster name"]),
@@ -173,34 +176,34 @@ fn settings_of_a_node_that_cannot_be_used_are_refused_with_what_to_do() {
 
 #[test]
 fn more_nodes_than_a_cluster_may_have_are_refused() {
-    let peers: Vec<_> = (1..=10).map(|id| format!("{id}=h{id}:1")).collect();
+    let peers: Vec<_> = (1..=201).map(|id| format!("{id}=h{id}:1")).collect();
     refused(
         &kapu(&["serve", "--node-id", "1", "--peers", &peers.join(",")]),
-        &["a cluster cannot have 10 nodes", "the maximum is 9"],
+        &["a cluster cannot have 201 nodes", "the maximum is 200"],
     );
-    refused(&kapu(&["dev", "--nodes", "10"]), &["10"]);
+    refused(&kapu(&["dev", "--nodes", "201"]), &["201"]);
 }
 
 #[test]
 fn a_flag_wins_over_a_variable_and_a_variable_over_the_file() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let file = directory.path().join("kapu.toml");
-    write(&file, "partitions = 2001\n");
+    write(&file, "partitions = 20001\n");
     let file = file.to_str().expect("a plain path");
     // Each value is invalid in a different way, so the message shows which setting was used.
-    refused(&kapu(&["serve", "--config", file]), &["partitions is 2001"]);
+    refused(&kapu(&["serve", "--config", file]), &["partitions is 20001"]);
     refused(
-        &kapu_with(&["serve", "--config", file], &[("KAPU_PARTITIONS", "2002")]),
-        &["partitions is 2002"],
+        &kapu_with(&["serve", "--config", file], &[("KAPU_PARTITIONS", "20002")]),
+        &["partitions is 20002"],
     );
-    let flag = ["serve", "--config", file, "--partitions", "2003"];
+    let flag = ["serve", "--config", file, "--partitions", "20003"];
     refused(
-        &kapu_with(&flag, &[("KAPU_PARTITIONS", "2002")]),
-        &["partitions is 2003"],
+        &kapu_with(&flag, &[("KAPU_PARTITIONS", "20002")]),
+        &["partitions is 20003"],
     );
     refused(
         &kapu_with(&["serve"], &[("KAPU_CONFIG", file)]),
-        &["partitions is 2001"],
+        &["partitions is 20001"],
     );
 }
 

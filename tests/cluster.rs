@@ -45,6 +45,8 @@ mod logs;
 mod members;
 #[path = "cluster/pause.rs"]
 mod pause;
+#[path = "cluster/placement.rs"]
+mod placement;
 #[path = "cluster/process.rs"]
 mod process;
 #[path = "cluster/recipes.rs"]

@@ -518,7 +518,7 @@ fn handing_over_ends_when_another_leads() {
 fn leader_that_is_to_be_removed_hands_over_and_the_next_one_removes_it() {
     let mut replicas = replicas();
     replicas.elect(0);
-    (0..3).for_each(|at| replicas.node(at).learn_removal(bench_top::node(1)));
+    (0..3).for_each(|at| replicas.node(at).place(&[2, 3]));
     replicas.pass(1);
     let next = replicas.leader();
     assert_ne!(next, 0, "elected without waiting for a timeout");
@@ -554,8 +554,9 @@ fn removal_is_approved_only_when_the_others_have_stored_a_new_entry() {
 }
 
 #[test]
-fn last_voter_cannot_be_removed_and_goes_on_leading() {
+fn last_voter_of_the_system_partition_cannot_be_removed_and_goes_on_leading() {
     let mut node = Bench::single();
+    node.core = node.core.with_partitions(0);
     let refusal = node.check_removal(bench_top::node(1)).try_recv().unwrap().unwrap_err();
     assert!(refusal.to_string().contains("last voter"), "{refusal}");
     assert_eq!(node.propose("a").get(), None);
@@ -566,6 +567,7 @@ fn last_voter_cannot_be_removed_and_goes_on_leading() {
 #[test]
 fn leadership_goes_back_by_itself_to_the_replica_that_is_preferred() {
     let mut replicas = replicas();
+    (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
     replicas.elect(1);
     replicas.pass(4 * limits::BALANCE_TICKS);
     assert_eq!(replicas.leader(), 0);
@@ -576,6 +578,7 @@ fn leadership_goes_back_by_itself_to_the_replica_that_is_preferred() {
 #[test]
 fn leader_that_was_just_elected_leads_for_a_while() {
     let mut replicas = replicas();
+    (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
     replicas.elect(0);
     for _ in 1..limits::BALANCE_TICKS {
         (0..3).for_each(|node| replicas.node(node).tick());
@@ -594,6 +597,7 @@ fn leader_that_was_just_elected_leads_for_a_while() {
 #[test]
 fn requested_leader_stays_until_another_is_elected() {
     let mut replicas = replicas();
+    (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
     replicas.elect(0);
     replicas.node(0).transfer_leader(bench_top::node(2));
     replicas.settle();
@@ -627,6 +631,7 @@ fn single_node_cannot_hand_over() {
 #[test]
 fn preferred_replica_leads_again_after_one_slow_write() {
     let mut replicas = replicas();
+    (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
     replicas.elect(1);
     replicas.node(1).propose("a");
     replicas.node(1).flush();

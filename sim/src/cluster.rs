@@ -9,6 +9,7 @@ mod founding;
 mod inspect;
 mod life;
 mod operator;
+mod placement;
 mod register;
 
 use std::collections::BTreeMap;
@@ -175,7 +176,9 @@ impl Cluster {
         };
         Self(Arc::new(Inner {
             machines: (1..=options.machines()).map(machine).collect(),
-            register: Mutex::new(Register::new(options.nodes, options.machines())),
+            register: Mutex::new(
+                Register::new(options.nodes, options.machines()).with_replication(options.replication),
+            ),
             options: options.clone(),
             links: links.clone(),
             trace: trace.clone(),
@@ -335,6 +338,9 @@ impl Cluster {
             excluded: BTreeMap::new(),
             known_members: BTreeMap::new(),
             partitions: options.partitions,
+            replication: Some(options.replication),
+            zone: options.zone(node),
+            replace_after: options.replace_after_ms.map_or(Duration::MAX, Duration::from_millis),
             ignore_refusal: false,
             tick: Duration::from_millis(options.election_ms) / ELECTION_TICKS,
             heartbeat_ticks: HEARTBEAT_TICKS,
@@ -362,7 +368,12 @@ impl Cluster {
         let purpose = format!("life {boot} of node {}", machine.node);
         Env {
             clock: Arc::new(machine.clock.clone()),
-            network: Arc::new(machine.network.watched(sent)),
+            // A node of another cluster has its own terms and leaders.
+            network: Arc::new(if self.is_foreign_node(machine.node) {
+                machine.network.clone()
+            } else {
+                machine.network.watched(sent)
+            }),
             disk: Arc::new(machine.disk_state.boot()),
             spawn: Arc::new(self.0.spawn.clone()),
             // Some nodes run their partitions in one event loop, and some in two.

@@ -39,13 +39,22 @@ const SPARES: [u64; 4] = [1, 2, 3, 4];
 pub struct Options {
     /// The seed.
     pub seed: u64,
-    /// Number of nodes at the start; all are voters.
+    /// Number of nodes at the start.
     pub nodes: u64,
     /// Number of spare machines for nodes that join later.
     #[serde(default)]
     pub spares: u64,
     /// Number of partitions.
     pub partitions: u32,
+    /// Number of replicas of a partition.
+    #[serde(default = "all_replicas")]
+    pub replication: usize,
+    /// Number of zones, which the nodes get in turn; zero for none.
+    #[serde(default)]
+    pub zones: u64,
+    /// After this time, the replicas of a silent node are replaced; none for never.
+    #[serde(default)]
+    pub replace_after_ms: Option<u64>,
     /// The load.
     pub load: Load,
     /// Shortest election timeout.
@@ -95,7 +104,7 @@ impl Options {
     #[must_use]
     pub fn draw(seed: u64) -> Self {
         let from = |purpose| rng(seed, &format!("option {purpose}"));
-        let nodes = pick(&mut from("nodes"), &[1, 3, 3, 3, 3, 3, 5, 5]);
+        let nodes = pick(&mut from("nodes"), &[1, 3, 3, 3, 3, 5, 5, 6]);
         let members_every_ms = pick(&mut from("members"), &MEMBERS_EVERY_MS);
         let spares = pick(&mut from("spares"), &SPARES);
         let options = Self {
@@ -104,6 +113,9 @@ impl Options {
             spares: members_every_ms.map_or(0, |_| spares),
             partitions: pick(&mut from("partitions"), &[1, 1, 2, 3, 4, 8]),
             load: Load::draw(seed),
+            replication: pick(&mut from("replication"), &[1, 3, 3, 3, 3, 3, 5, 5]),
+            zones: pick(&mut from("zones"), &[0, 0, 2, 3]),
+            replace_after_ms: pick(&mut from("replacement"), &[None, Some(4_000), Some(4_000)]),
             election_ms: pick(&mut from("election"), &[200, 400, 400, 1_000]),
             faulty_ms: from("length").random_range(20_000..=40_000),
             healing_ms_max: 30_000,
@@ -132,6 +144,9 @@ impl Options {
         Self {
             slow_syncs_ms: Some(SLOW_SYNCS_MS),
             spares: 0,
+            // A move needs many syncs.
+            nodes: self.nodes.min(5),
+            replication: all_replicas(),
             members_every_ms: None,
             depose_every_ms: None,
             founding_faults: 0,
@@ -148,6 +163,14 @@ impl Options {
         self.nodes + self.spares
     }
 
+    /// The zone of a node.
+    #[must_use]
+    pub fn zone(&self, node: u64) -> String {
+        node.checked_rem(self.zones)
+            .map(|zone| zone.to_string())
+            .unwrap_or_default()
+    }
+
     /// One line of text for each option.
     #[must_use]
     pub fn lines(&self) -> Vec<String> {
@@ -156,6 +179,10 @@ impl Options {
         let line = |(name, value): (&String, &serde_json::Value)| format!("{name:>16}  {value}");
         object.iter().map(line).collect()
     }
+}
+
+const fn all_replicas() -> usize {
+    kapu::limits::REPLICATION_MAX
 }
 
 fn pick<T: Copy>(rng: &mut StdRng, choices: &[T]) -> T {
@@ -189,7 +216,7 @@ mod tests {
     fn seeds_differ_in_every_option() {
         let drawn: Vec<_> = (0..200).map(Options::draw).collect();
         let nodes: std::collections::BTreeSet<_> = drawn.iter().map(|options| options.nodes).collect();
-        assert_eq!(nodes.into_iter().collect::<Vec<_>>(), [1, 3, 5]);
+        assert_eq!(nodes.into_iter().collect::<Vec<_>>(), [1, 3, 5, 6]);
         for kind in Kind::ALL.into_iter().filter(|kind| kind.schedule().is_optional()) {
             let with = drawn
                 .iter()

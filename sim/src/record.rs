@@ -34,6 +34,10 @@ struct State {
     /// By node: the number of its current start, and the claims since then.
     claims: BTreeMap<u64, (u64, BTreeSet<Claim>)>,
     seen: Seen,
+    /// By partition: the term and the voters of its latest leader.
+    voters: BTreeMap<u32, (u64, Voters)>,
+    /// The replicas that have deleted their state.
+    vacated: BTreeSet<(u64, u32)>,
 }
 
 /// Counts of observations.
@@ -49,6 +53,12 @@ pub struct Seen {
     pub snapshots: u64,
     /// Installed snapshots that replaced a longer, conflicting log.
     pub snapshots_over_longer_logs: u64,
+    /// Heartbeats of single partitions.
+    pub heartbeats: u64,
+    /// Replicas that have deleted their state.
+    pub vacated: u64,
+    /// Those of them that have got it back.
+    pub returned: u64,
 }
 
 /// The latest status of one replica.
@@ -96,6 +106,16 @@ impl Recorder {
         self.lock().seen
     }
 
+    /// The voters of a partition according to its latest leader.
+    #[must_use]
+    pub fn voters(&self, partition: u32) -> Voters {
+        self.lock()
+            .voters
+            .get(&partition)
+            .map(|(_, voters)| *voters)
+            .unwrap_or_default()
+    }
+
     /// The digest of a replica's state when it had applied exactly `index`, if that was observed.
     #[must_use]
     pub fn digest(&self, node: u64, partition: u32, index: u64) -> Option<u64> {
@@ -132,6 +152,7 @@ impl Recorder {
         }
         let fact = status_fact(status);
         if state.note_replica((node, status.partition.0), boot, &fact) {
+            state.note_members(node, status);
             self.trace.note(at_ns, "replica", node, numbers(status).as_flattened());
             let observation = observe(fact);
             state.observations.push(observation);
@@ -145,6 +166,7 @@ impl Recorder {
             for claim in claims(partition.0, message) {
                 state.note_claim(node, boot, claim);
             }
+            state.seen.heartbeats += u64::from(matches!(message.body, Body::Heartbeat { .. }));
             if let Body::PreVote { .. } = message.body {
                 let (term, syncs) = (message.term.0, disk.done().syncs);
                 state.observations.push(Observation {
@@ -160,6 +182,17 @@ impl Recorder {
 }
 
 impl State {
+    fn note_members(&mut self, node: u64, status: &PartitionStatus) {
+        let latest = self.voters.entry(status.partition.0).or_default();
+        if status.role == Role::Leader && status.term.0 >= latest.0 {
+            *latest = (status.term.0, Voters::of(&status.membership));
+        }
+        match status.membership.is_vacated() {
+            true => self.seen.vacated += u64::from(self.vacated.insert((node, status.partition.0))),
+            false => self.seen.returned += u64::from(self.vacated.remove(&(node, status.partition.0))),
+        }
+    }
+
     fn note_snapshot(&mut self, replica: (u64, u32), applied: &Applied) {
         if !applied.is_snapshot {
             return;
@@ -224,6 +257,11 @@ impl State {
 fn claims(partition: u32, message: &Message) -> Vec<Claim> {
     match &message.body {
         Body::Heartbeat { .. } => vec![(partition, message.term.0, None)],
+        Body::NodeHeartbeat(said) => said
+            .led
+            .iter()
+            .map(|led| (led.partition.0, led.commit.term.0, None))
+            .collect(),
         Body::Append { entries, .. } => {
             let leads = message.term.0;
             let hash = |entry: &kapu::raft::Entry| (entry.index.0, entry.term.0, xxh3_64(&entry.payload));

@@ -93,7 +93,10 @@ impl Run {
             Duration::from_secs(self.limit_s),
             self.on_hang(&plan, &trace),
         );
-        let played = play(plan.clone(), trace.clone());
+        let played = {
+            let (plan, trace) = (plan.clone(), trace.clone());
+            simulate(plan.options.seed, || scenario::play(plan, trace))
+        };
         watchdog.simulation_is_over();
         let result = match played {
             Ok(result) => result,
@@ -209,7 +212,7 @@ fn run_with_mutant(name: &str) -> ExitCode {
     }
 }
 
-fn write(path: &Path, text: &str) -> Result<(), Refused> {
+pub(crate) fn write(path: &Path, text: &str) -> Result<(), Refused> {
     let written = std::fs::File::create(path).and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| (format!("{}: {error}", path.display()), BROKEN))
 }
@@ -217,11 +220,11 @@ fn write(path: &Path, text: &str) -> Result<(), Refused> {
 /// Runs the whole simulation on a new thread. madsim seeds the order of std's hash maps for its thread, and can do
 /// that only before the first map is created there.
 #[expect(clippy::disallowed_methods, reason = "it is the only thread that the simulation has")]
-fn play(plan: Plan, trace: Trace) -> Result<RunResult, Refused> {
-    let simulate = move || {
-        let runtime = Runtime::with_seed_and_config(plan.options.seed, madsim::Config::default());
-        runtime.block_on(scenario::play(plan, trace))
-    };
+pub(crate) fn simulate<F: Future<Output: Send + 'static>>(
+    seed: u64,
+    play: impl FnOnce() -> F + Send + 'static,
+) -> Result<F::Output, Refused> {
+    let simulate = move || Runtime::with_seed_and_config(seed, madsim::Config::default()).block_on(play());
     let thread = std::thread::Builder::new()
         .name("simulation".to_owned())
         .stack_size(STACK_BYTES);

@@ -121,6 +121,7 @@ async fn recover(cluster: &Cluster, options: &Options, workload: &Workload) -> (
         all_have_leaders(cluster, options) && !cluster.healthy().any(|node| cluster.is_stopping(node))
     };
     wait_until(timeout, all_back).await;
+    cluster.end_drains().await;
     finish_change(cluster, timeout).await;
     let mut unanswered = workload.stop_and_drain().await;
     let is_well = wait_until(timeout, || all_back() && cluster.all_applied()).await;
@@ -138,6 +139,7 @@ async fn recover(cluster: &Cluster, options: &Options, workload: &Workload) -> (
         wait_until(timeout, || all_back() && cluster.all_applied()).await;
     }
     cluster.note_removed(timeout).await;
+    cluster.expect_rest(timeout, final_check_ns.is_none()).await;
     (unanswered, final_check_ns)
 }
 
@@ -228,6 +230,10 @@ fn count(cluster: &Cluster, workload: &Workload, nemesis: &Nemesis) -> Counts {
         ("disks_mismatched", events.mismatched),
         ("faults_skipped", events.skipped),
         ("members_changed", events.changes),
+        ("nodes_drained", events.drained),
+        ("nodes_replaced", events.replaced),
+        ("replicas_vacated", seen.vacated),
+        ("replicas_returned", seen.returned),
         ("leaders_lost_in_joins", events.leaders_lost_in_joins),
         ("removed_nodes_ended", events.removed),
         ("wrong_ids_refused", events.wrong_ids_refused),

@@ -9,7 +9,7 @@ use crate::checkers::Violation;
 use crate::report::{Counts, Finding, Report, Verdict};
 
 /// Events that must happen in some runs, with the count that shows them.
-const SOMETIMES: [(&str, &str); 13] = [
+const SOMETIMES: [(&str, &str); 14] = [
     ("leader_change", "leader_changes"),
     ("expiry", "expiries"),
     ("lost_sync", "syncs_lost"),
@@ -21,6 +21,7 @@ const SOMETIMES: [(&str, &str); 13] = [
     ("snapshot", "snapshots"),
     ("members_changed", "members_changed"),
     ("removed_node_ended", "removed_nodes_ended"),
+    ("replica_returned", "replicas_returned"),
     ("wrong_id_refused", "wrong_ids_refused"),
     ("removal_refused", "removals_refused"),
 ];

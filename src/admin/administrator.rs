@@ -17,6 +17,8 @@ use crate::types::{ClusterId, NodeId, PartitionId};
 
 /// Between two attempts.
 const PAUSE: Duration = Duration::from_millis(50);
+/// The number of partitions that check a removal at the same time.
+const CHECKS_AT_ONCE: usize = 64;
 /// The timeout of one attempt.
 const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// The timeout of a status request.
@@ -40,6 +42,11 @@ pub trait AdminCaller: Send + Sync {
 
     /// Requests the status of the node at `endpoint`, for at most `timeout`.
     fn status(&self, endpoint: &str, timeout: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>>;
+
+    /// The same, but the reply may lack the partitions, of which there may be thousands.
+    fn brief_status(&self, endpoint: &str, timeout: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
+        self.status(endpoint, timeout)
+    }
 }
 
 /// Administers the cluster at some endpoints.
@@ -133,15 +140,18 @@ impl Administrator {
     /// # Errors
     /// As [`Administrator::admit`]; [`AdminError::Refused`] contains the partition that needs the node, and the reason.
     pub async fn check_removal(&self, node: NodeId) -> Result<(), AdminError> {
-        let mut partitions = 1;
-        let mut partition = 0;
-        while partition < partitions {
+        let check = async |partition| {
             let step = RemovalStep::Check(PartitionId(partition));
             match self.administer(AdminRequest::Remove(node, step), |_| true).await? {
-                AdminReply::Removable { of } => partitions = of,
-                _ => return Err(wrong_reply()),
+                AdminReply::Removable { of } => Ok(of),
+                _ => Err(wrong_reply()),
             }
-            partition += 1;
+        };
+        let partitions = check(0).await?;
+        for first in (1..partitions).step_by(CHECKS_AT_ONCE) {
+            for result in join_all((first..partitions).take(CHECKS_AT_ONCE).map(check)).await {
+                result?;
+            }
         }
         Ok(())
     }
@@ -177,7 +187,28 @@ impl Administrator {
         self.await_removal(node).await
     }
 
-    /// Cancels the removal of a node. Partitions that have removed it already add it again.
+    /// Starts to move all replicas away from a node, which stays a member.
+    ///
+    /// # Errors
+    /// As [`Administrator::admit`]; [`AdminError::Refused`] if there are too few other nodes.
+    pub async fn begin_drain(&self, node: NodeId) -> Result<(), AdminError> {
+        self.administer(AdminRequest::Remove(node, RemovalStep::Drain), |_| true)
+            .await
+            .map(drop)
+    }
+
+    /// Waits until a node that is being drained has no vote in any partition.
+    ///
+    /// # Errors
+    /// As [`Administrator::admit`]; [`AdminError::Refused`] when the draining was cancelled.
+    pub async fn await_drain(&self, node: NodeId) -> Result<(), AdminError> {
+        let request = AdminRequest::Remove(node, RemovalStep::WatchDrain);
+        self.administer(request, |reply| *reply != AdminReply::Begun)
+            .await
+            .map(drop)
+    }
+
+    /// Cancels the removal or the draining of a node. It gets replicas again.
     ///
     /// # Errors
     /// As [`Administrator::admit`]; [`AdminError::Refused`] when every partition has removed the node.

@@ -38,8 +38,12 @@ pub enum RemovalStep {
     Begin,
     /// Checks whether all partitions have removed the node, without any change.
     Watch,
-    /// Cancel the removal.
+    /// Cancels the removal or the draining.
     Cancel,
+    /// Starts to move all replicas away from the node. Unlike in a removal, it stays a member.
+    Drain,
+    /// Checks whether it has done so, without any change.
+    WatchDrain,
 }
 
 /// The reply to an administration request.

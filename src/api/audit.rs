@@ -14,8 +14,10 @@ pub fn requested(request: &AdminRequest, identity: &Identity, is_permitted: bool
             ("remove-requested", Some(*node), None, None)
         }
         AdminRequest::Remove(node, RemovalStep::Cancel) => ("keep-requested", Some(*node), None, None),
+        AdminRequest::Remove(node, RemovalStep::Drain) => ("drain-requested", Some(*node), None, None),
         AdminRequest::TransferLeader(partition, to) => ("transfer-requested", *to, None, Some(partition.0)),
-        AdminRequest::Remove(_, RemovalStep::Check(_) | RemovalStep::Watch) | AdminRequest::Status(_) => return,
+        AdminRequest::Remove(_, RemovalStep::Check(_) | RemovalStep::Watch | RemovalStep::WatchDrain)
+        | AdminRequest::Status(_) => return,
     };
     let (identity, node) = (identity.as_str(), node.map(|node| node.0));
     record!(NOW, event, identity, permitted = is_permitted, node, address, partition);

@@ -38,6 +38,10 @@ pub trait Backend: Send + Sync + 'static {
     fn partitions(&self) -> u32;
     /// The current status of the node.
     fn status(&self) -> NodeStatus;
+    /// The same without the partitions.
+    fn brief_status(&self) -> NodeStatus;
+    /// Why the node is not ready for requests, if it is not.
+    fn not_ready(&self) -> Option<String>;
     /// Executes an administration request.
     fn administer(&self, request: AdminRequest) -> BoxFuture<'_, Result<AdminReply, AdminError>>;
 }
@@ -61,6 +65,14 @@ impl Backend for LockHandle {
 
     fn status(&self) -> NodeStatus {
         self.node().status()
+    }
+
+    fn brief_status(&self) -> NodeStatus {
+        self.node().brief_status()
+    }
+
+    fn not_ready(&self) -> Option<String> {
+        self.node().not_ready()
     }
 
     fn administer(&self, request: AdminRequest) -> BoxFuture<'_, Result<AdminReply, AdminError>> {
@@ -95,6 +107,14 @@ impl Backend for Forwarder {
 
     fn status(&self) -> NodeStatus {
         self.own().status()
+    }
+
+    fn brief_status(&self) -> NodeStatus {
+        self.own().brief_status()
+    }
+
+    fn not_ready(&self) -> Option<String> {
+        self.own().not_ready()
     }
 
     fn administer(&self, request: AdminRequest) -> BoxFuture<'_, Result<AdminReply, AdminError>> {

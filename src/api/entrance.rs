@@ -105,6 +105,14 @@ impl Entrance {
         }
     }
 
+    pub fn brief_status(&self) -> NodeStatus {
+        self.port.backend.brief_status()
+    }
+
+    pub fn not_ready(&self) -> Option<String> {
+        self.port.backend.not_ready()
+    }
+
     pub fn cluster(&self) -> Option<ClusterId> {
         self.port.backend.cluster()
     }

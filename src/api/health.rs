@@ -17,8 +17,6 @@ use super::Backend;
 use super::entrance::{Entrance, Replies};
 use crate::clock::{Clock, SystemClock};
 use crate::limits;
-use crate::status::NodeStatus;
-use crate::types::ClusterId;
 
 /// How often a watch of the health looks for a change.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,26 +40,17 @@ pub fn add(routes: Routes) -> Routes {
     routes.add_service(health.max_decoding_message_size(limits::REQUEST_BYTES_MAX))
 }
 
-/// Why a node is not ready. `None` if it has joined its cluster, and knows a leader for each of its partitions.
-pub fn not_ready(status: &NodeStatus) -> Option<String> {
-    if status.cluster_id == ClusterId::default() {
-        return Some(format!("this node belongs to no cluster yet: {}", status.waits_for));
-    }
-    let replica = status.partitions.iter().find(|replica| replica.leader.is_none())?;
-    Some(format!("this node knows no leader of partition {}", replica.partition))
-}
-
 /// What an unknown client learns at this path with `--open-probes`: the status without the reason.
 pub fn probe(path: &str, backend: &dyn Backend) -> Option<StatusCode> {
     match path {
-        "/readyz" if not_ready(&backend.status()).is_some() => Some(StatusCode::SERVICE_UNAVAILABLE),
+        "/readyz" if backend.not_ready().is_some() => Some(StatusCode::SERVICE_UNAVAILABLE),
         "/readyz" | "/livez" => Some(StatusCode::OK),
         _ => None,
     }
 }
 
 async fn readyz(Extension(entrance): Extension<Entrance>) -> (StatusCode, String) {
-    match not_ready(&entrance.status()) {
+    match entrance.not_ready() {
         None => (StatusCode::OK, "ok\n".to_owned()),
         Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason + "\n"),
     }
@@ -70,7 +59,7 @@ async fn readyz(Extension(entrance): Extension<Entrance>) -> (StatusCode, String
 struct HealthApi;
 
 fn health(entrance: &Entrance, service: &str) -> HealthCheckResponse {
-    let status = match not_ready(&entrance.status()) {
+    let status = match entrance.not_ready() {
         _ if !SERVICES.contains(&service) => ServingStatus::ServiceUnknown,
         None => ServingStatus::Serving,
         Some(_) => ServingStatus::NotServing,

@@ -3,6 +3,7 @@
 //! It parses the arguments, runs one command, and returns an exit code (see [`exit::Exit`]). The rules of locking are
 //! in [`crate::lock`], the client in [`crate::client`], and the node in [`crate::node`].
 
+mod advice;
 mod audit_file;
 pub mod bench;
 pub mod certs;
@@ -246,7 +247,7 @@ token protects the resource. So stop the owner first, if you can.")]
   kapu status --endpoints 10.0.0.1:2070
   kapu status --check                    # for monitoring")]
     Status(status::StatusArgs),
-    /// List the nodes of a cluster, or remove one; to add a node, see `kapu serve --join`
+    /// List the nodes of a cluster, or drain or remove one; to add a node, see `kapu serve --join`
     #[command(subcommand)]
     Node(node::NodeCommand),
     /// List the partitions, or transfer the leadership of one

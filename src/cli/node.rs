@@ -4,12 +4,15 @@
 //! by the leaders of all partitions and then written to the cluster map. From there the partitions apply it, even if
 //! the command does not run any more.
 
+mod partitions;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Subcommand;
 use serde::Serialize;
 
+use crate::cli::advice;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{Output, Report, note, table};
 use crate::cli::view::{ClusterView, look};
@@ -18,8 +21,8 @@ use crate::clock::{Clock as _, SystemClock};
 use crate::error::AdminError;
 use crate::limits;
 use crate::raft::Standing;
-use crate::status::PartitionStatus;
 use crate::types::{ClusterId, NodeId, PartitionId};
+use partitions::{PartitionList, Transferred};
 
 /// How often the progress of a removal is checked.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
@@ -33,24 +36,40 @@ pub enum NodeCommand {
     #[command(after_help = "Example:
   kapu node remove 2 --timeout 1m
 
-The id is never used again. To replace a dead node, start a new one with
+Its replicas first move to other nodes. The id is never used again.
+
+To replace a dead node, start a new one with
 `kapu serve --join ADDR`, wait until `kapu node list` shows it as up to date, then remove
 the dead one. If the new node has no vote yet, it gets one after that.
 
 The removal is refused if the remaining nodes would have no majority that replies and can
 store entries. Exits with 0 when all partitions have removed the node, with 1 if the removal
-is refused, and with 69 at the timeout. After a timeout the removal continues;
+is refused, and with 69 if no replica
+has moved for the time of --timeout. After a timeout the removal continues;
 `kapu node keep ID` cancels it.")]
     Remove {
         /// The id of the node
         #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
         id: u64,
     },
-    /// Cancel the removal of a node that is not complete yet
+    /// Move all replicas away from a node, and wait until it can be stopped without any effect
+    #[command(after_help = "Example: kapu node drain 4
+
+The node stays a member, and still answers clients. `kapu node keep ID` gives it replicas again. To remove a node, you \
+need not drain it first.
+
+Exits with 0 when the node has no vote left, with 1 if there are too few other nodes, and with 69 if no replica has \
+moved for the time of --timeout. The draining then continues.")]
+    Drain {
+        /// The id of the node
+        #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
+        id: u64,
+    },
+    /// Use a drained node again, or cancel a removal that is not complete yet
     #[command(after_help = "Example:
   kapu node keep 2
 
-Partitions that have already removed the node add it again. Exits with 1 if all partitions have removed it.")]
+The node gets its share of the replicas again. Exits with 1 if its removal is complete.")]
     Keep {
         /// The id of the node
         #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
@@ -97,18 +116,19 @@ pub async fn run_node(
             check_leaders(&view)?;
             let list = NodeList::of(&view);
             output.print(&list)?;
-            list.missing_votes().iter().for_each(note);
+            let about_dead = advice::needed_nodes(&view).or_else(|| list.advice());
+            about_dead.iter().chain(&advice::zones(&view)).for_each(note);
             Ok(Exit::Yes)
         }
         NodeCommand::Remove { id } => remove(client, NodeId(id), &view, timeout).await,
+        NodeCommand::Drain { id } => drain(&reach(client, &view)?, NodeId(id), timeout).await,
         NodeCommand::Keep { id } => {
             reach(client, &view)?.administrator().keep_node(NodeId(id)).await?;
-            let mut infos = view.statuses().flat_map(|status| &status.nodes);
-            if infos.any(|info| info.node == NodeId(id) && info.is_leaving) {
-                note(format_args!("the removal of node {id} is cancelled"));
-            } else {
-                note(format_args!("node {id} is not being removed"));
-            }
+            note(match view.members().find(|info| info.node == NodeId(id)) {
+                Some(info) if info.is_leaving => format!("the removal of node {id} is cancelled"),
+                Some(info) if info.is_draining => format!("node {id} gets replicas again"),
+                _ => format!("node {id} is not being removed or drained"),
+            });
             Ok(Exit::Yes)
         }
     }
@@ -183,55 +203,74 @@ fn reach(client: &Client, view: &ClusterView) -> Result<Client, Failure> {
 }
 
 async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Duration) -> Result<Exit, Failure> {
-    let (client, started) = (reach(client, view)?, SystemClock.now());
+    let client = reach(client, view)?;
     let administrator = client.administrator();
     administrator.check_removal(node).await?;
-    if NodeList::of(&view.completed(&client).await)
-        .nodes
-        .iter()
-        .any(|row| row.node == node.0 && row.live)
-    {
+    let list = NodeList::of(&view.completed(&client).await);
+    administrator.begin_removal(node).await?;
+    if list.nodes.iter().any(|row| row.node == node.0 && row.live) {
         note(format_args!(
             "node {node} is live and will be removed permanently. `kapu node keep {node}` cancels the removal until it is complete"
         ));
     }
-    administrator.begin_removal(node).await?;
-    let mut said = None;
-    loop {
-        match administrator.with_timeout(PROGRESS_EVERY).await_removal(node).await {
-            Ok(()) => break,
-            Err(error) if !error.is_retryable() => return Err(error.into()),
-            Err(error) if SystemClock.now().saturating_sub(started) >= timeout => {
-                let why = administrator
-                    .with_timeout(PROGRESS_EVERY)
-                    .check_removal(node)
-                    .await
-                    .err()
-                    .unwrap_or(error);
-                let message = format!(
-                    "node {node} is not removed from all partitions yet: {why}. The removal continues; `kapu node keep {node}` cancels it"
-                );
-                return Err(Failure::new(Exit::Unreachable, message));
-            }
-            Err(_) => {}
-        }
-        let view = look(&client, timeout).await.completed(&client).await;
-        let progress = progress(node, &view);
-        if said.replace(progress) != Some(progress) {
-            note(format_args!(
-                "{} of {} partitions have removed node {node}",
-                progress.0, progress.1
-            ));
-        }
-    }
+    let brief = administrator.with_timeout(PROGRESS_EVERY);
+    await_moves(&client, (node, "removal"), timeout, async || {
+        brief.await_removal(node).await
+    })
+    .await?;
     note(format_args!("all partitions have removed node {node}"));
     Ok(Exit::Yes)
 }
 
-/// How many partitions have removed `node`, and how many partitions there are, according to their leaders.
-fn progress(node: NodeId, view: &ClusterView) -> (usize, usize) {
-    let has_removed = |(_, replica): &(NodeId, &PartitionStatus)| !replica.membership.members().contains_key(&node);
-    (leaders(view).filter(has_removed).count(), leaders(view).count())
+async fn drain(client: &Client, node: NodeId, timeout: Duration) -> Result<Exit, Failure> {
+    client.administrator().begin_drain(node).await?;
+    let brief = client.administrator().with_timeout(PROGRESS_EVERY);
+    await_moves(client, (node, "draining"), timeout, async || {
+        brief.await_drain(node).await
+    })
+    .await?;
+    note(format_args!(
+        "node {node} is drained; `kapu node keep {node}` uses it again, and `kapu node remove {node}` removes it"
+    ));
+    Ok(Exit::Yes)
+}
+
+/// Shows how the replicas of `node` move away, until `done` succeeds, or none has moved for `timeout`.
+async fn await_moves(
+    client: &Client,
+    (node, what): (NodeId, &str),
+    timeout: Duration,
+    done: impl AsyncFn() -> Result<(), AdminError>,
+) -> Result<(), Failure> {
+    let (mut fewest, mut since) = (usize::MAX, SystemClock.now());
+    loop {
+        let error = match done().await {
+            Err(error) if error.is_retryable() => error,
+            result => return Ok(result?),
+        };
+        let view = look(client, timeout).await.completed(client).await;
+        let moved = view
+            .leaders()
+            .filter(|(_, replica)| Some(replica.partition) != view.system() && !replica.membership.has_vote(node));
+        let left = view.partitions().len() - moved.count();
+        if left < fewest {
+            (fewest, since) = (left, SystemClock.now());
+            note(format_args!("replicas left on node {node}: {left}"));
+        } else if SystemClock.now().saturating_sub(since) >= timeout {
+            let why = client
+                .administrator()
+                .with_timeout(PROGRESS_EVERY)
+                .check_removal(node)
+                .await
+                .err()
+                .unwrap_or(error);
+            let message = format!(
+                "node {node} still has {left} replicas: {why}. `kapu node list` shows whether the other nodes reply. The {what} \
+                 continues; `kapu node keep {node}` cancels it"
+            );
+            return Err(Failure::new(Exit::Unreachable, message));
+        }
+    }
 }
 
 impl From<AdminError> for Failure {
@@ -250,20 +289,6 @@ impl From<AdminError> for Failure {
             ""
         };
         Self::new(exit, format_args!("{error}{advice}"))
-    }
-}
-
-/// The status of each partition from its leader.
-fn leaders(view: &ClusterView) -> impl Iterator<Item = (NodeId, &PartitionStatus)> {
-    view.replicas()
-        .filter(|(node, replica)| view.leader(replica.partition) == Some(*node))
-}
-
-const fn word(standing: Standing) -> &'static str {
-    match standing {
-        Standing::Voter => "voter",
-        Standing::Learner => "learner",
-        Standing::Leaving => "leaving",
     }
 }
 
@@ -286,6 +311,12 @@ struct NodeRow {
     live: bool,
     /// Whether it is being removed.
     leaving: bool,
+    draining: bool,
+    zone: String,
+    /// The number of replicas that are moving to it or away from it.
+    moves: u32,
+    /// In the partitions that it leads.
+    requests_per_s: u64,
     /// The greatest number of log entries that it is behind in any partition.
     lacks: u64,
     /// Whether it is live and has almost all entries. Under load, a node always lacks the latest ones.
@@ -293,6 +324,21 @@ struct NodeRow {
 }
 
 impl NodeRow {
+    fn name(&self) -> String {
+        let suffix = match self {
+            Self { leaving: true, .. } => " (leaving)",
+            Self {
+                draining: true,
+                voter: 0,
+                moves: 0,
+                ..
+            } => " (drained)",
+            Self { draining: true, .. } => " (draining)",
+            _ => "",
+        };
+        format!("{}{suffix}", self.node)
+    }
+
     fn state(&self) -> String {
         match (self.live, self.up_to_date) {
             (false, _) => "no reply".to_owned(),
@@ -305,7 +351,7 @@ impl NodeRow {
 impl NodeList {
     fn of(view: &ClusterView) -> Self {
         let mut rows: BTreeMap<NodeId, NodeRow> = BTreeMap::new();
-        for (leader, replica) in leaders(view) {
+        for (leader, replica) in view.leaders() {
             // The replica of the cluster map is not counted: the numbers are about the partitions of locks.
             let counts = usize::from(view.system() != Some(replica.partition));
             for (&node, member) in replica.membership.members() {
@@ -326,10 +372,14 @@ impl NodeList {
                 }
             }
         }
-        let infos = view.statuses().flat_map(|status| &status.nodes);
-        for info in infos.filter(|info| info.is_leaving) {
+        for info in view.members() {
             if let Some(row) = rows.get_mut(&info.node) {
-                row.leaving = true;
+                (row.leaving, row.draining) = (info.is_leaving, info.is_draining);
+                // No leader reports these replicas, and an operator must not think that the node is empty.
+                row.voter = row
+                    .voter
+                    .max((row.voter + info.leaderless as usize).min(info.replicas as usize));
+                (row.zone, row.moves, row.requests_per_s) = (info.zone.clone(), info.moves, info.load);
             }
         }
         for row in rows.values_mut() {
@@ -340,142 +390,44 @@ impl NodeList {
         }
     }
 
-    /// Why learners do not become voters, if dead voters are the reason: a new voter must not be necessary for a
-    /// majority.
-    fn missing_votes(&self) -> Option<String> {
-        let names = |is_wanted: fn(&&NodeRow) -> bool| {
-            let rows = self.nodes.iter().filter(is_wanted);
-            rows.map(|row| row.node.to_string()).collect::<Vec<_>>()
-        };
-        let learners = names(|row| row.learner > 0 && !row.leaving);
-        let (live, dead) = (
-            names(|row| row.voter > 0 && row.live),
-            names(|row| row.voter > 0 && !row.live),
-        );
-        let voters_after = live.len() + dead.len() + 1;
-        let majority = voters_after / 2 + 1;
-        let is_blocked = !learners.is_empty() && !dead.is_empty() && live.len() < majority;
-        is_blocked.then(|| {
-            format!(
-                "node {} gets no vote while node {} does not reply; restart or remove the dead node first (`kapu node remove {}`)",
-                learners.join(", "),
-                dead.join(", "),
-                dead[0]
-            )
-        })
+    /// What to do about the first voter that does not reply.
+    fn advice(&self) -> Option<String> {
+        let NodeRow { node, voter, .. } = self.nodes.iter().find(|row| row.voter > 0 && !row.live)?;
+        Some(format!(
+            "node {node} does not reply, so {voter} partitions lack a replica. Restart it. If it is lost, other nodes take over after \
+             --replace-after, or at once with `kapu node remove {node}`"
+        ))
     }
 }
 
 impl Report for NodeList {
     fn text(&self) -> String {
-        const HEAD: [&str; 7] = [
+        const HEAD: [&str; 9] = [
             "NODE",
             "PEER ADDRESS",
+            "ZONE",
             "PRIORITY",
             "VOTER OF",
-            "LEARNER OF",
+            "MOVING",
             "LEADS",
+            "REQUESTS/S",
             "STATE",
         ];
         let mut rows = vec![HEAD.map(String::from).to_vec()];
         for row in &self.nodes {
             rows.push(vec![
-                format!("{}{}", row.node, if row.leaving { " (leaving)" } else { "" }),
+                row.name(),
                 row.peer_address.clone(),
+                if row.zone.is_empty() { "-" } else { &row.zone }.to_owned(),
                 row.priority.to_string(),
                 row.voter.to_string(),
-                row.learner.to_string(),
+                row.moves.to_string(),
                 row.leads.to_string(),
+                row.requests_per_s.to_string(),
                 row.state(),
             ]);
         }
         table(&rows)
-    }
-}
-
-#[derive(Debug, Serialize)]
-struct PartitionList {
-    partitions: Vec<PartitionRow>,
-}
-
-#[derive(Debug, Serialize)]
-struct PartitionRow {
-    partition: u32,
-    /// It replicates the cluster map and contains no locks.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    system: bool,
-    leader: u64,
-    term: u64,
-    /// A change of voters is in progress.
-    joint: bool,
-    members: Vec<MemberRow>,
-}
-
-#[derive(Debug, Serialize)]
-struct MemberRow {
-    node: u64,
-    standing: &'static str,
-}
-
-impl PartitionList {
-    fn of(view: &ClusterView) -> Self {
-        let row = |(leader, replica): (NodeId, &PartitionStatus)| PartitionRow {
-            partition: replica.partition.0,
-            system: view.system() == Some(replica.partition),
-            leader: leader.0,
-            term: replica.term.0,
-            joint: replica.membership.is_joint(),
-            members: replica
-                .membership
-                .members()
-                .keys()
-                .filter_map(|node| {
-                    let standing = word(replica.membership.standing(*node)?);
-                    Some(MemberRow { node: node.0, standing })
-                })
-                .collect(),
-        };
-        let mut partitions: Vec<_> = leaders(view).map(row).collect();
-        partitions.sort_by_key(|row| row.partition);
-        Self { partitions }
-    }
-}
-
-impl Report for PartitionList {
-    fn text(&self) -> String {
-        let mut rows = vec![["PARTITION", "LEADER", "TERM", "MEMBERS"].map(String::from).to_vec()];
-        for row in &self.partitions {
-            let members = row.members.iter().map(|member| match member.standing {
-                "voter" => member.node.to_string(),
-                standing => format!("{} ({standing})", member.node),
-            });
-            let mut members = members.collect::<Vec<_>>().join(", ");
-            if row.joint {
-                members.push_str("; a change is in progress");
-            }
-            let name = if row.system {
-                "system".to_owned()
-            } else {
-                row.partition.to_string()
-            };
-            rows.push(vec![name, row.leader.to_string(), row.term.to_string(), members]);
-        }
-        table(&rows)
-    }
-}
-
-#[derive(Debug, Serialize)]
-struct Transferred {
-    partition: u32,
-    leader: u64,
-}
-
-impl Report for Transferred {
-    fn text(&self) -> String {
-        format!(
-            "partition {} is being transferred to node {}\n",
-            self.partition, self.leader
-        )
     }
 }
 

@@ -14,6 +14,7 @@ use crate::cli::settings::DATA_DIR_DEFAULT;
 use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
 use crate::env::Env;
+use crate::limits;
 use crate::network::GrpcNetwork;
 use crate::node::{RecoverError, last_entries, other_members, recover, stored_home};
 use crate::raft::Position;
@@ -38,6 +39,9 @@ pub struct RecoverArgs {
     /// End the pause of an earlier recovery; otherwise the longer pause counts
     #[arg(long)]
     end_pause: bool,
+    /// Needed if this node lacks some partitions, whose locks are then lost: a number above all tokens granted so far
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(2..=limits::FIRST_TOKEN_MAX))]
+    first_token: Option<u64>,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
@@ -63,7 +67,7 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
         note("cancelled; nothing was changed");
         return Ok(Exit::No);
     }
-    let machines = service::machines(FencingToken(1));
+    let machines = service::machines(FencingToken(args.first_token.unwrap_or(1)));
     let cluster = recover(&env, &machines, args.pause, args.end_pause)
         .await
         .map_err(refuse)?;
@@ -150,15 +154,18 @@ fn objection(home: &Home, address: &str, status: &NodeStatus) -> Option<String> 
     })
 }
 
-fn warning(home: &Home, last: &[(PartitionId, Position)]) -> String {
+fn warning(home: &Home, last: &[(PartitionId, Option<Position>)]) -> String {
+    let missing = last.iter().filter(|(_, last)| last.is_none()).count();
     let last = last
         .iter()
+        .filter_map(|(partition, last)| Some((partition, (*last)?)))
         .map(|(partition, Position { term, index })| match *partition {
             system if system == PartitionId::system(home.partitions) => format!("system: {term}/{index}"),
             partition => format!("{partition}: {term}/{index}"),
         });
     format!(
         "This creates a new cluster from node {node}, in place of the cluster {name:?} ({cluster}).\n\
+         - It lacks {missing} of {partitions} partitions. All locks in those are lost.\n\
          - Its last entries, as partition: term/index, are {last}. If the disks of several nodes remain, compare this line on all of them: run this \
          command there, and do not confirm. For each partition, the higher term is newer; if the terms are equal, the higher index. Recover the node \
          that is newest in all partitions. If there is none, each choice loses locks.\n\
@@ -168,6 +175,7 @@ fn warning(home: &Home, last: &[(PartitionId, Position)]) -> String {
         node = home.node_id,
         last = last.collect::<Vec<_>>().join(", "),
         name = home.cluster,
+        partitions = home.partitions,
         cluster = home.cluster_id,
     )
 }

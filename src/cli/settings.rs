@@ -58,10 +58,21 @@ pub struct Settings {
     /// The data directory [default: ./kapu-data]
     #[arg(long, env = "KAPU_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// The number of partitions, fixed when a cluster is created [default: the number of the existing cluster, or 1 for
-    /// a new one]
+    /// The number of partitions, fixed when a cluster is created [default: the number of the existing cluster, or 16
+    /// for a new one]
     #[arg(long, env = "KAPU_PARTITIONS", value_name = "N")]
     pub partitions: Option<u32>,
+    /// The number of nodes that store each partition, 1 to 5. To change it, give it to all nodes [default: the number
+    /// of the existing cluster, or 3 for a new one]
+    #[arg(long, env = "KAPU_REPLICATION", value_name = "N")]
+    pub replication: Option<usize>,
+    /// A name for the nodes that may fail together, such as a rack. Each partition is spread over the zones
+    #[arg(long, env = "KAPU_ZONE", value_name = "NAME")]
+    pub zone: Option<String>,
+    /// How long a node may be down before other nodes take over its replicas; the same on all nodes [default: 5m]
+    #[arg(long, env = "KAPU_REPLACE_AFTER", value_name = "TIME", value_parser = duration::parse, allow_hyphen_values = true)]
+    #[serde(deserialize_with = "duration::deserialize_option")]
+    pub replace_after: Option<Duration>,
     /// The first fencing token, for a new cluster that replaces another one, or if all nodes were restored from a
     /// backup: greater than all tokens that were granted before [default: 1]
     #[arg(long, env = "KAPU_FIRST_TOKEN", value_name = "N", value_parser = clap::value_parser!(u64).range(1..=limits::FIRST_TOKEN_MAX))]
@@ -83,8 +94,8 @@ pub struct Settings {
     /// accepted [default: 1073741824]
     #[arg(long, env = "KAPU_STATE_BYTES_MAX", value_name = "BYTES")]
     pub state_bytes_max: Option<usize>,
-    /// The maximum number of locks that an owner holds or waits for; not for leases of etcd, which have their own limit
-    /// [default: no limit]
+    /// The maximum number of locks that an owner holds or waits for in the partitions of one node; not for leases of
+    /// etcd, which have their own limit [default: no limit]
     #[arg(long, env = "KAPU_OWNER_LOCKS_MAX", value_name = "N")]
     pub owner_locks_max: Option<u64>,
     /// The maximum number of clients that wait for the same lock [default: 65536]
@@ -231,6 +242,9 @@ impl Settings {
             first_token: self.first_token.or(other.first_token),
             data_dir: self.data_dir.or(other.data_dir),
             partitions: self.partitions.or(other.partitions),
+            replication: self.replication.or(other.replication),
+            zone: self.zone.or(other.zone),
+            replace_after: self.replace_after.or(other.replace_after),
             cluster: self.cluster.or(other.cluster),
             advertise: self.advertise.or(other.advertise),
             election_timeout: self.election_timeout.or(other.election_timeout),
@@ -297,6 +311,9 @@ impl Settings {
             peer_address: peer_address.clone(),
             priority: self.priority.unwrap_or(config::PRIORITY_DEFAULT),
             partitions: self.partitions.unwrap_or(config::PARTITIONS_DEFAULT),
+            replication: self.replication,
+            zone: self.zone.unwrap_or_default(),
+            replace_after: self.replace_after.unwrap_or(config::REPLACE_AFTER_DEFAULT),
             tick: self.election_timeout.unwrap_or(config::ELECTION_TIMEOUT_DEFAULT) / config::ELECTION_TICKS,
             state_bytes_max: self.state_bytes_max.unwrap_or(config::STATE_BYTES_MAX_DEFAULT),
             owner_locks_max: self.owner_locks_max,

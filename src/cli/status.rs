@@ -3,10 +3,12 @@
 //! The exit code is 0 if every partition has a leader, 1 if not, and 69 if no node replies. With `--check`, it is 0
 //! only if all nodes take part.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::Serialize;
 
+use crate::cli::advice;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{Output, Report, note, table};
 use crate::cli::view::{ClusterView, NodeView, look};
@@ -18,9 +20,12 @@ use crate::types::{ClusterId, NodeId};
 /// Arguments of `kapu status`.
 #[derive(Debug, clap::Args)]
 pub struct StatusArgs {
-    /// Also exit with 1 if a node does not reply or does not take part in its cluster
+    /// Also exit with 1 if a node does not reply or does not take part in its cluster, unless it is drained
     #[arg(long)]
     check: bool,
+    /// Show each replica of each partition [default: only partitions without a leader]
+    #[arg(long)]
+    replicas: bool,
 }
 
 /// Requests the status of all nodes and prints it.
@@ -30,14 +35,25 @@ pub struct StatusArgs {
 pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: Output) -> Result<Exit, Failure> {
     let view = look(client, timeout).await;
     view.check_replies()?;
-    let page = Page::of(&view);
+    let page = Page {
+        shows_all: args.replicas,
+        ..Page::of(&view)
+    };
     output.print(&page)?;
     let warnings = security_warnings(&view);
-    warnings.iter().for_each(note);
+    warnings
+        .iter()
+        .chain(&advice::needed_nodes(&view))
+        .chain(&advice::zones(&view))
+        .for_each(note);
+    let is_drained = |row: &NodeRow| {
+        view.members()
+            .any(|info| Some(info.node.0) == row.node && info.is_draining && info.replicas + info.moves == 0)
+    };
     let missing = page
         .nodes
         .iter()
-        .filter(|row| !row.reachable || row.waits_for.is_some());
+        .filter(|row| (!row.reachable || row.waits_for.is_some()) && !is_drained(row));
     let missing: Vec<_> = missing.map(|row| row.address.as_str()).collect();
     if args.check && !missing.is_empty() {
         note(format_args!(
@@ -78,6 +94,11 @@ struct Page {
     feature_level: u32,
     partitions: usize,
     partitions_led: usize,
+    replication: u32,
+    #[serde(skip)]
+    leaderless: BTreeSet<u32>,
+    #[serde(skip)]
+    shows_all: bool,
     nodes: Vec<NodeRow>,
 }
 
@@ -138,6 +159,15 @@ impl Page {
             feature_level: newest.level.0,
             partitions: view.partitions().len(),
             partitions_led: view.led(),
+            replication: newest.replication,
+            leaderless: view
+                .partitions()
+                .into_iter()
+                .chain(view.system())
+                .filter(|partition| view.leader(*partition).is_none())
+                .map(|partition| partition.0)
+                .collect(),
+            shows_all: true,
             nodes: view.nodes.iter().map(NodeRow::of).collect(),
         }
     }
@@ -173,13 +203,25 @@ impl Page {
             .nodes
             .iter()
             .flat_map(|row| row.partitions.iter().map(move |replica| (row, replica)));
-        let mut replicas: Vec<_> = replicas.collect();
+        let is_shown = |replica: &ReplicaRow| self.shows_all || self.leaderless.contains(&replica.partition);
+        let mut replicas: Vec<_> = replicas.filter(|(_, replica)| is_shown(replica)).collect();
         replicas.sort_by_key(|(row, replica)| (replica.partition, row.node));
         let mut rows = vec![HEAD.map(String::from).to_vec()];
         rows.extend(replicas.into_iter().map(|(row, replica)| keyed(row, replica)));
-        let system = |row: &NodeRow| Some(row.system.as_ref()?.cells("system".to_owned(), row.node));
+        let system = |row: &NodeRow| {
+            Some(
+                row.system
+                    .as_ref()
+                    .filter(|replica| is_shown(replica))?
+                    .cells("system".to_owned(), row.node),
+            )
+        };
         rows.extend(self.nodes.iter().filter_map(system));
-        table(&rows)
+        if rows.len() == 1 {
+            String::new()
+        } else {
+            format!("\n{}", table(&rows))
+        }
     }
 
     /// One line for each clock that is too far ahead.
@@ -216,7 +258,12 @@ impl NodeRow {
                 bytes.sum()
             }),
             state_bytes_max: view.state.as_ref().ok().map(|status| status.state_bytes_max),
-            partitions: status.partitions.iter().map(ReplicaRow::of).collect(),
+            partitions: status
+                .partitions
+                .iter()
+                .filter(|replica| replica.has_state())
+                .map(ReplicaRow::of)
+                .collect(),
             system: status.system.as_ref().map(ReplicaRow::of),
             clocks_ahead: status.clocks_ahead.iter().map(ClockRow::of).collect(),
         }
@@ -272,8 +319,14 @@ fn number(number: Option<u64>) -> String {
 impl Report for Page {
     fn text(&self) -> String {
         let leaders = format!(
-            "cluster {}: {} of {} partitions have a leader\ncluster id {}, revision {} of the cluster map, feature level {}",
-            self.cluster, self.partitions_led, self.partitions, self.cluster_id, self.map_revision, self.feature_level
+            "cluster {}: {} of {} partitions have a leader\ncluster id {}, revision {} of the cluster map, feature level {}, replication {}",
+            self.cluster,
+            self.partitions_led,
+            self.partitions,
+            self.cluster_id,
+            self.map_revision,
+            self.feature_level,
+            self.replication
         );
         let warnings = self.warnings();
         let gap = if warnings.is_empty() { "" } else { "\n" };
@@ -284,7 +337,7 @@ impl Report for Page {
             "no cluster is founded yet".to_owned()
         };
         let (nodes, partitions) = (self.node_table(), self.partition_table());
-        format!("{leaders}\n\n{nodes}\n{partitions}{gap}{warnings}")
+        format!("{leaders}\n\n{nodes}{partitions}{gap}{warnings}")
     }
 }
 
@@ -314,7 +367,7 @@ mod tests {
     fn the_text_lists_every_node_and_every_replica() {
         let expected = "\
 cluster kapu: 2 of 2 partitions have a leader
-cluster id 0000000000000005, revision 8 of the cluster map, feature level 1
+cluster id 0000000000000005, revision 8 of the cluster map, feature level 1, replication 3
 
 NODE  ADDRESS  LOCK MEMORY      STATE
 1     h1:1     2.9 of 1024 MiB  up

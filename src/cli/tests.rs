@@ -97,9 +97,9 @@ fn names_and_owners_stay_within_their_limits() {
 fn counts_stay_within_their_limits() {
     for line in [
         "kapu dev --nodes 0",
-        "kapu dev --nodes 10",
+        "kapu dev --nodes 201",
         "kapu dev --partitions 0",
-        "kapu dev --partitions 1025",
+        "kapu dev --partitions 16385",
         "kapu bench --workers 0",
         "kapu bench --workers 16385",
         "kapu bench --seconds 0",

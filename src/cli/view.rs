@@ -12,7 +12,7 @@ use crate::client::Client;
 use crate::error::CallError;
 use crate::limits;
 use crate::raft::Role;
-use crate::status::{NodeStatus, PartitionStatus};
+use crate::status::{NodeInfo, NodeStatus, PartitionStatus};
 use crate::types::{ClusterId, NodeId, PartitionId};
 
 /// An endpoint with its status, or the reason why there is none.
@@ -261,11 +261,28 @@ impl ClusterView {
     /// The node that says that it leads `partition`, in the highest term of all replies.
     #[must_use]
     pub fn leader(&self, partition: PartitionId) -> Option<NodeId> {
-        let mine = || self.replicas().filter(|(_, replica)| replica.partition == partition);
+        let mine = || {
+            self.statuses()
+                .filter_map(|status| Some((status.node_id, status.replica(partition)?)))
+        };
         let term = mine().map(|(_, replica)| replica.term).max()?;
         mine()
             .find(|(_, replica)| replica.role == Role::Leader && replica.term == term)
             .map(|(node, _)| node)
+    }
+
+    /// The status of each partition from its leader.
+    pub fn leaders(&self) -> impl Iterator<Item = (NodeId, &PartitionStatus)> {
+        self.replicas()
+            .filter(|(node, replica)| replica.role == Role::Leader && self.leader(replica.partition) == Some(*node))
+    }
+
+    /// The members according to the newest cluster map.
+    pub fn members(&self) -> impl Iterator<Item = &NodeInfo> {
+        self.statuses()
+            .max_by_key(|status| status.map_revision)
+            .into_iter()
+            .flat_map(|status| &status.nodes)
     }
 
     /// The number of lock partitions that have a leader.
@@ -290,7 +307,6 @@ impl ClusterView {
 pub(super) mod tests {
     use super::*;
     use crate::hlc::Hlc;
-    use crate::status::NodeInfo;
     use crate::types::{Index, Term};
 
     /// The status of a node in a cluster of three, with a role and a term for each partition.
@@ -301,7 +317,7 @@ pub(super) mod tests {
             client_address: address(node),
             peer_address: format!("h{node}:2"),
             priority: 1,
-            is_leaving: false,
+            ..NodeInfo::default()
         };
         let replica = |(id, &(role, term))| PartitionStatus {
             partition: PartitionId(u32::try_from(id).unwrap()),
@@ -320,6 +336,7 @@ pub(super) mod tests {
         };
         NodeStatus {
             cluster: "kapu".into(),
+            replication: 3,
             node_id: NodeId(node),
             client_address: address(node),
             nodes: (1..=3).map(info).collect(),

@@ -305,6 +305,7 @@ mod tests {
             peer_address: String::new(),
             priority: 1,
             is_leaving: false,
+            ..Default::default()
         }
     }
 

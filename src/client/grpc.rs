@@ -126,7 +126,12 @@ impl AdminCaller for GrpcCaller {
     fn status(&self, endpoint: &str, timeout: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
         let connection = self.connection(endpoint);
         let timer = self.clock.sleep(timeout);
-        Box::pin(async move { connection.status(timer).await })
+        Box::pin(async move { connection.status(false, timer).await })
+    }
+
+    fn brief_status(&self, endpoint: &str, timeout: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
+        let (connection, timer) = (self.connection(endpoint), self.clock.sleep(timeout));
+        Box::pin(async move { connection.status(true, timer).await })
     }
 }
 

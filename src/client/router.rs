@@ -148,6 +148,11 @@ impl Router {
         }
     }
 
+    /// Whether any requests go to their leader through another node.
+    pub fn has_forwarded_routes(&self) -> bool {
+        self.leaders.iter().flatten().any(|leader| leader.through.is_some())
+    }
+
     /// Records the status of the node at `endpoint`. Requests for that node need not be forwarded any more, and neither
     /// do those for a leader that it knows to be replaced.
     pub fn record_status(&mut self, endpoint: &Endpoint, status: &NodeStatus) {

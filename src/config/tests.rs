@@ -25,6 +25,9 @@ fn three_nodes() -> NodeConfig {
         owner_locks_max: None,
         lock_waiters_max: limits::LOCK_WAITERS_MAX_DEFAULT,
         watchers_max: limits::WATCHERS_MAX_DEFAULT,
+        zone: String::new(),
+        replication: None,
+        replace_after: REPLACE_AFTER_DEFAULT,
     }
 }
 
@@ -83,7 +86,7 @@ fn too_many_nodes_are_refused_and_the_most_allowed_are_not() {
         .checked()
         .is_ok()
     );
-    assert!(refused(|config| config.voters = voters(most + 1)).contains("a cluster cannot have 10 nodes"));
+    assert!(refused(|config| config.voters = voters(most + 1)).contains("a cluster cannot have 201 nodes"));
 }
 
 #[test]

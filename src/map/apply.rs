@@ -1,10 +1,11 @@
 //! The effect of each command on the cluster map.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use super::{ClusterMap, MapCommand, MapNode, MapOutcome, MapRefusal};
+use super::{ClusterMap, MapCommand, MapNode, MapOutcome, MapRefusal, Placement};
+use crate::config::REPLICATION_DEFAULT;
 use crate::limits;
-use crate::types::{ClusterId, FeatureLevel, NodeId, StorageId};
+use crate::types::{ClusterId, FeatureLevel, NodeId, PartitionId, StorageId};
 
 /// Whether the map has changed, or the reason for a refusal.
 type Step = Result<bool, MapRefusal>;
@@ -18,6 +19,12 @@ impl ClusterMap {
             MapCommand::Admit { id, node } => return self.admit(*id, node),
             MapCommand::Update { id, node } => self.update(*id, node),
             MapCommand::Remove { id } => self.remove(*id),
+            MapCommand::Drain { id } => self.drain(*id),
+            MapCommand::Place {
+                revision,
+                moved,
+                voters,
+            } => Ok(*revision == self.revision && self.place(moved, voters)),
             MapCommand::Keep { id } => self.keep(*id),
             MapCommand::Forget { id, since } => Ok(self.forget(*id, *since)),
             MapCommand::Recover { id, cluster } => self.recover(*id, *cluster),
@@ -45,6 +52,8 @@ impl ClusterMap {
         if self.is_founded() {
             return false;
         }
+        let founders: Vec<_> = nodes.keys().copied().collect();
+        let first = |partition| Arc::new(Placement::first(&founders, partition, *partitions));
         *self = Self {
             cluster: *cluster,
             predecessors: predecessor.iter().copied().collect(),
@@ -52,8 +61,10 @@ impl ClusterMap {
             level: FeatureLevel::default(),
             partitions: *partitions,
             nodes: nodes.clone(),
-            leaving: BTreeMap::new(),
             given: nodes.keys().copied().collect(),
+            replication: REPLICATION_DEFAULT,
+            placements: PartitionId::all(*partitions).map(first).collect(),
+            ..Self::default()
         };
         self.level = self.lowest_level();
         true
@@ -81,6 +92,7 @@ impl ClusterMap {
         if let Some(known) = self.nodes.get_mut(&id).filter(is_new) {
             known.client_address.clone_from(&now.client_address);
             known.peer_address.clone_from(&now.peer_address);
+            self.renew_placements(id);
             self.revision += 1;
         }
     }
@@ -116,6 +128,8 @@ impl ClusterMap {
         }
         self.nodes.insert(id, node.clone());
         self.given.insert(id);
+        self.renew_placements(id);
+        self.agree_on_replication();
         self.revision += 1;
         Ok(id)
     }
@@ -125,13 +139,52 @@ impl ClusterMap {
     fn update(&mut self, id: NodeId, now: &MapNode) -> Step {
         let refusal = self.missing(id);
         let known = self.nodes.get_mut(&id).ok_or(refusal)?;
+        // A restart without the setting keeps the zone.
+        let zone = if now.zone.is_empty() { &known.zone } else { &now.zone }.clone();
+        let now = &MapNode { zone, ..now.clone() };
         let is_same_disk = known.storage_id == now.storage_id || known.storage_id == StorageId(0);
         // A message from an earlier incarnation may be processed late.
         if !is_same_disk || now.incarnation < known.incarnation || known == now {
             return Ok(false);
         }
+        let needs_new_membership = known.peer_address != now.peer_address || known.priority != now.priority;
         known.clone_from(now);
+        if needs_new_membership {
+            self.renew_placements(id);
+        }
+        self.agree_on_replication();
         Ok(true)
+    }
+
+    /// It takes most nodes to raise the replication, and all to lower it. So one wrong setting changes nothing.
+    fn agree_on_replication(&mut self) {
+        let mut wanted: Vec<_> = self
+            .nodes
+            .values()
+            .map(|node| node.replication.unwrap_or(self.replication))
+            .collect();
+        wanted.sort_unstable();
+        let last = wanted.len() - 1;
+        self.replication = self.replication.clamp(wanted[last / 2], wanted[last]);
+    }
+
+    /// Whether the other nodes can take all replicas.
+    fn has_room_without(&self, id: NodeId) -> bool {
+        self.nodes
+            .keys()
+            .filter(|node| **node != id && self.takes_replicas(**node))
+            .count()
+            >= self.replication
+    }
+
+    fn drain(&mut self, id: NodeId) -> Step {
+        if !self.nodes.contains_key(&id) {
+            return Err(self.missing(id));
+        }
+        if !self.has_room_without(id) {
+            return Err(MapRefusal::NoRoom(id, self.replication));
+        }
+        Ok(self.draining.insert(id))
     }
 
     fn remove(&mut self, id: NodeId) -> Step {
@@ -144,6 +197,12 @@ impl ClusterMap {
         if self.leaving.len() + 1 == self.nodes.len() {
             return Err(MapRefusal::LastNode(id));
         }
+        if let Some(&drained) = self.draining.iter().find(|node| self.stays(**node))
+            && self.takes_replicas(id)
+            && !self.has_room_without(id)
+        {
+            return Err(MapRefusal::NeedsDrained { id, drained });
+        }
         self.leaving.insert(id, self.revision + 1);
         Ok(true)
     }
@@ -152,15 +211,23 @@ impl ClusterMap {
         if !self.nodes.contains_key(&id) {
             return Err(self.missing(id));
         }
-        Ok(self.leaving.remove(&id).is_some())
+        Ok(self.leaving.remove(&id).is_some() | self.draining.remove(&id))
     }
 
     fn forget(&mut self, id: NodeId, since: u64) -> bool {
-        if self.leaving.get(&id) != Some(&since) {
+        let system = self.system();
+        let mut voters = self.placement(system).voters.clone();
+        voters.retain(|voter| *voter != id);
+        let has_keys = self.partitions_on(id).any(|partition| partition != system);
+        if self.leaving.get(&id) != Some(&since) || has_keys || voters.is_empty() {
             return false;
         }
         self.leaving.remove(&id);
         self.nodes.remove(&id);
+        self.draining.remove(&id);
+        self.set_voters(system, &voters);
+        self.renew_placements(id);
+        self.agree_on_replication();
         true
     }
 
@@ -176,8 +243,14 @@ impl ClusterMap {
         self.predecessors.truncate(limits::PREDECESSORS_MAX);
         self.nodes.retain(|node, _| *node == id);
         self.leaving.clear();
+        self.draining.clear();
         // Clients ignore a map that is older than theirs.
         self.revision += limits::REVISIONS_SKIPPED;
+        self.placements.fill(Arc::new(Placement {
+            voters: vec![id],
+            revision: self.revision + 1,
+            ..Placement::default()
+        }));
         Ok(true)
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::MapNode;
 use crate::limits;
-use crate::types::{ClusterId, FeatureLevel, NodeId};
+use crate::types::{ClusterId, FeatureLevel, NodeId, PartitionId};
 
 /// A change of the cluster map. All commands are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,21 @@ pub enum MapCommand {
         /// The node.
         id: NodeId,
     },
-    /// Cancels the removal of a node. Partitions that have already removed it add it again.
+    /// Moves all replicas away from a node, which stays a member.
+    Drain {
+        /// The node.
+        id: NodeId,
+    },
+    /// Changes placements, unless the map has changed since they were planned.
+    Place {
+        /// The revision of the map for which they were planned.
+        revision: u64,
+        /// The partitions that have completed their moves.
+        moved: Vec<PartitionId>,
+        /// The new voters of partitions, the leader first.
+        voters: Vec<(PartitionId, Vec<NodeId>)>,
+    },
+    /// Cancels the removal or the draining of a node. It gets replicas again.
     Keep {
         /// The node.
         id: NodeId,
@@ -125,6 +139,22 @@ pub enum MapRefusal {
     /// The node is being removed.
     #[error("node {0} is being removed; `kapu node keep {0}` cancels the removal")]
     Leaving(NodeId),
+    /// The other nodes cannot take all replicas.
+    #[error(
+        "node {0} cannot be drained: each partition needs {1} other nodes that are not drained or being removed. Add a node first. To restart a node, \
+         you need not drain it"
+    )]
+    NoRoom(NodeId, usize),
+    /// Partitions would lose replicas, although a drained node could take them.
+    #[error(
+        "without node {id}, partitions would have too few replicas, because node {drained} is drained; first run `kapu node keep {drained}` or `kapu node remove {drained}`"
+    )]
+    NeedsDrained {
+        /// The node to remove.
+        id: NodeId,
+        /// The drained node.
+        drained: NodeId,
+    },
     /// The cluster would have no nodes.
     #[error("node {0} is the last voter and cannot be removed")]
     LastNode(NodeId),

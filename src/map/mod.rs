@@ -1,7 +1,8 @@
 //! The cluster map: the members and settings of the cluster, replicated in the system partition.
 //!
-//! It contains the id of the cluster, all nodes with their disks and addresses, all node ids that were ever used, and
-//! the feature level. The memberships of all partitions follow it: the leader of a partition compares its members with
+//! It contains the id of the cluster, all nodes with their disks and addresses, all node ids that were ever used,
+//! the feature level, and the [`Placement`] of each partition. [`plan`] chooses new placements.
+//! The memberships of all partitions follow the map: the leader of a partition compares its members with
 //! the map and changes them step by step. [`ClusterMap::apply`] is a pure function of the log, so all replicas have the
 //! same map.
 //!
@@ -14,16 +15,19 @@
 //! - **The feature level never decreases.**
 //!
 //! # Not included
-//! The members and the leader of each partition ([`crate::raft::Membership`]), and whether a node can be removed
+//! The actual members and the leader of each partition ([`crate::raft::Membership`]), and whether a node can be removed
 //! safely: the leaders of the partitions check that before each change.
 
 mod apply;
 mod command;
 mod ids;
+mod placement;
+mod planner;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 #[cfg(doc)]
 use crate::limits;
@@ -31,6 +35,8 @@ use crate::types::{ClusterId, FeatureLevel, Incarnation, NodeId, StorageId};
 
 pub use command::{MapCommand, MapOutcome, MapRefusal};
 pub use ids::GivenIds;
+pub use placement::{Assignment, Placement};
+pub use planner::{Health, Report, plan};
 
 /// The information that a node sends about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,6 +53,10 @@ pub struct MapNode {
     pub priority: u8,
     /// The newest feature level that it supports.
     pub level: FeatureLevel,
+    /// Nodes that may fail together have the same zone. Empty if none was given.
+    pub zone: String,
+    /// The number of replicas in its settings, if it was given.
+    pub replication: Option<usize>,
 }
 
 /// The cluster map. The default is the map of a cluster that is not founded yet, with revision zero and no nodes.
@@ -72,6 +82,12 @@ pub struct ClusterMap {
     pub leaving: BTreeMap<NodeId, u64>,
     /// All ids that were ever used.
     pub given: GivenIds,
+    /// The nodes that give their replicas away, or have done so, and stay members.
+    pub draining: BTreeSet<NodeId>,
+    /// The number of replicas of each partition with keys, if there are enough nodes.
+    pub replication: usize,
+    /// By partition, the system partition last.
+    pub placements: Vec<Arc<Placement>>,
 }
 
 impl ClusterMap {
@@ -87,7 +103,7 @@ impl ClusterMap {
         self.nodes.values().map(|node| node.level).min().unwrap_or_default()
     }
 
-    /// Whether `node` should have a replica of every partition.
+    /// Whether `node` is a member that is not being removed.
     #[must_use]
     pub fn stays(&self, node: NodeId) -> bool {
         self.nodes.contains_key(&node) && !self.leaving.contains_key(&node)

@@ -13,6 +13,7 @@ fn node(disk: u64) -> MapNode {
         peer_address: format!("10.0.0.{disk}:2071"),
         priority: 1,
         level: FeatureLevel(1),
+        ..Default::default()
     }
 }
 
@@ -36,10 +37,26 @@ fn admit(id: Option<u64>, disk: u64) -> MapCommand {
     MapCommand::Admit { id, node: node(disk) }
 }
 
+/// Plans and completes all moves.
+fn settle(map: &mut ClusterMap) {
+    let report = |placement: &Arc<Placement>| {
+        Some(Report {
+            placed: placement.revision,
+            ..Report::default()
+        })
+    };
+    while let Some(command) = plan(map, &Vec::from_iter(map.placements.iter().map(report)), |_| {
+        Health::Live
+    }) {
+        map.apply(&command);
+    }
+}
+
 /// Removes a node completely.
 fn remove(map: &mut ClusterMap, id: u64) {
     let id = NodeId(id);
     assert_eq!(map.apply(&MapCommand::Remove { id }), MapOutcome::Done);
+    settle(map);
     let since = map.leaving[&id];
     assert_eq!(map.apply(&MapCommand::Forget { id, since }), MapOutcome::Done);
 }
@@ -108,11 +125,11 @@ fn a_chosen_id_must_be_unused_and_near_the_others() {
 #[test]
 fn a_full_cluster_and_an_address_in_use_are_refused() {
     let mut map = founded(limits::NODES_MAX as u64);
-    assert_eq!(map.apply(&admit(None, 10)), refused(MapRefusal::Full));
+    assert_eq!(map.apply(&admit(None, 1000)), refused(MapRefusal::Full));
     let address = node(2).peer_address;
     let twin = MapNode {
         peer_address: address.clone(),
-        ..node(10)
+        ..node(1000)
     };
     let outcome = map.apply(&MapCommand::Admit { id: None, node: twin });
     let id = NodeId(2);
@@ -153,6 +170,7 @@ fn a_removal_can_be_cancelled_until_it_has_come_to_its_end() {
     assert!(map.stays(id));
     // The end of the cancelled removal does not complete the next one.
     map.apply(&MapCommand::Remove { id });
+    settle(&mut map);
     map.apply(&MapCommand::Forget { id, since });
     assert!(map.nodes.contains_key(&id));
     let since = map.leaving[&id];

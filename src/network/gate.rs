@@ -190,7 +190,7 @@ impl Gate {
         founded.disks.get(&peer).copied().map(life)
     }
 
-    /// Sets the voters of all partitions, as far as this node knows them.
+    /// Sets the voters of the system partition, as far as this node knows them.
     pub fn set_voters(&self, voters: BTreeSet<NodeId>) {
         let mut state = self.lock();
         state.voters = Some(voters);

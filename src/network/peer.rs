@@ -97,6 +97,12 @@ impl Peers {
         *connections = Arc::new(next);
     }
 
+    /// All peers.
+    #[must_use]
+    pub fn nodes(&self) -> Vec<NodeId> {
+        self.lock().keys().copied().collect()
+    }
+
     /// The address at which this node is connected to `peer`, or tries to connect.
     #[must_use]
     pub fn address(&self, peer: NodeId) -> Option<String> {
@@ -140,10 +146,11 @@ impl Peers {
             return;
         }
         let connections = Arc::clone(&self.lock());
-        for (&peer, connection) in &*connections {
-            if messages.iter().any(|(_, message)| message.to == peer) {
-                let to_peer = messages.extract_if(.., |(_, message)| message.to == peer);
-                note_dropped(peer, connection.queue.push_all(to_peer));
+        while let Some(peer) = messages.first().map(|(_, message)| message.to) {
+            let to_peer = messages.extract_if(.., |(_, message)| message.to == peer);
+            match connections.get(&peer) {
+                Some(connection) => note_dropped(peer, connection.queue.push_all(to_peer)),
+                None => to_peer.for_each(drop),
             }
         }
     }

@@ -25,6 +25,11 @@ impl NodeHandle {
             AdminRequest::Remove(node, RemovalStep::Begin) => self.command(MapCommand::Remove { id: node }).await,
             AdminRequest::Remove(node, RemovalStep::Watch) => self.watch_removal(node).await,
             AdminRequest::Remove(node, RemovalStep::Cancel) => self.command(MapCommand::Keep { id: node }).await,
+            AdminRequest::Remove(node, RemovalStep::Drain) => self
+                .command(MapCommand::Drain { id: node })
+                .await
+                .and(Ok(AdminReply::Begun)),
+            AdminRequest::Remove(node, RemovalStep::WatchDrain) => self.watch_drain(node).await,
             AdminRequest::Status(node) if node == self.id() => Ok(AdminReply::Status(Box::new(self.status()))),
             AdminRequest::Status(node) => Err(AdminError::Unreachable(format!(
                 "node {} cannot reach node {node}",
@@ -107,6 +112,19 @@ impl NodeHandle {
         } else {
             Ok(AdminReply::Done)
         }
+    }
+
+    async fn watch_drain(&self, node: NodeId) -> Result<AdminReply, AdminError> {
+        let map = self.read_map().await?;
+        if map.takes_replicas(node) {
+            return Err(AdminError::Refused(format!(
+                "the draining of node {node} was cancelled"
+            )));
+        }
+        Ok(map
+            .partitions_on(node)
+            .next()
+            .map_or(AdminReply::Done, |_| AdminReply::Begun))
     }
 
     async fn transfer_leader(&self, partition: PartitionId, to: Option<NodeId>) -> Result<AdminReply, AdminError> {

@@ -4,7 +4,7 @@
 //! status in [`super::view`].
 
 use std::any::Any;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,17 +12,19 @@ use tokio::sync::{oneshot, watch};
 
 use crate::clock::Clock;
 use crate::config::NodeConfig;
-use crate::error::{NotLeader, PartitionError};
+use crate::error::{LeaderHint, NotLeader, PartitionError};
 use crate::events::{Events, Feed, NodeEvent};
 use crate::limits;
 use crate::machine::Answer;
 use crate::map::MapNode;
 use crate::network::{Gate, Inbound};
+use crate::node::directory::Directory;
 use crate::node::failure::FailureCell;
 use crate::node::mailboxes::Mailboxes;
 use crate::node::roster::NodeRoster;
 use crate::partition::actor::StatusCell;
 use crate::partition::{Mailbox, Reply, WatchRequest, Watched};
+use crate::status::PartitionStatus;
 use crate::types::{ClusterId, NodeId, PartitionId};
 
 /// Sends requests to a node. Cheap to clone. After the node has stopped, requests fail with
@@ -39,6 +41,7 @@ pub(super) struct Inner {
     pub gate: Gate,
     pub inbound: Arc<Inbound>,
     pub roster: Arc<NodeRoster>,
+    pub directory: Arc<Directory>,
     /// The last one is the system partition.
     pub partitions: Vec<PartitionView>,
     pub feed: Feed,
@@ -49,6 +52,12 @@ pub(super) struct Inner {
 pub(super) struct PartitionView {
     pub status: StatusCell,
     pub leader: watch::Receiver<Option<NodeId>>,
+}
+
+impl PartitionView {
+    pub fn status(&self) -> PartitionStatus {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
 }
 
 impl NodeHandle {
@@ -240,10 +249,11 @@ impl NodeHandle {
     /// [`PartitionError::NoPartition`] or [`PartitionError::Stopping`].
     pub async fn wait_for_leader(&self, partition: PartitionId) -> Result<NodeId, PartitionError> {
         self.open(partition)?;
-        let mut leader = self.0.partitions[partition.0 as usize].leader.clone();
+        // Callers repeat this while the leader is outdated, and must not keep the node from learning the new one.
+        tokio::task::yield_now().await;
         tokio::select! {
             biased;
-            leader = leader.wait_for(Option::is_some) => leader.ok().and_then(|leader| *leader).ok_or(PartitionError::Stopping),
+            leader = self.await_leader(partition, |_| true) => leader.ok_or(PartitionError::Stopping),
             _ = self.0.failure.wait() => Err(PartitionError::Stopping),
         }
     }
@@ -313,11 +323,29 @@ impl Inner {
         }
     }
 
-    /// Adds the client address of the leader, as the leader sends it in its frames.
+    /// The leader that the replica of this node follows. If there is none: another node whose heartbeats say that it
+    /// leads, unless the replica knows a later term.
+    pub(super) fn leader(&self, partition: PartitionId) -> Option<NodeId> {
+        let view = self.partitions.get(partition.0 as usize)?;
+        let own = *view.leader.borrow();
+        own.or_else(|| {
+            let ((leader, term), status) = (self.directory.leader(partition)?, view.status());
+            (leader != self.config.node_id && (term >= status.term || !status.has_state())).then_some(leader)
+        })
+    }
+
+    /// Adds the leader, and its client address as the leader sends it in its frames.
     pub(super) fn locate(&self, mut error: NotLeader) -> NotLeader {
-        if let Some(leader) = &mut error.leader {
-            leader.address = self.inbound.address(leader.node).unwrap_or_default();
-        }
+        let named = error
+            .leader
+            .map(|leader| leader.node)
+            .or_else(|| self.leader(error.partition));
+        error.leader = named
+            .filter(|node| *node != self.config.node_id)
+            .map(|node| LeaderHint {
+                node,
+                address: self.inbound.address(node).unwrap_or_default(),
+            });
         error
     }
 

@@ -1,20 +1,25 @@
 //! The changes of the cluster map that the leader of the system partition makes by itself.
 //!
-//! It founds the cluster, stores the addresses and priorities that nodes report, completes removals, and raises the
-//! feature level. Each change follows from the state that every node has, so a new leader continues the work.
+//! It founds the cluster, stores the addresses and priorities that nodes report, completes removals, raises the feature
+//! level, and places the partitions.
+//! Each change follows from the state that every node has, so a new leader continues the work.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::sync::watch;
 
 use crate::clock::BoxFuture;
-use crate::map::{ClusterMap, MapCommand, MapNode};
+use crate::error::AdminError;
+use crate::map::{ClusterMap, Health, MapCommand, MapNode, plan};
 use crate::node::NodeHandle;
 use crate::raft::Member;
 use crate::types::{FeatureLevel, NodeId};
 
 /// The interval between two checks of the map.
 const PAUSE: Duration = Duration::from_millis(200);
+/// A new leader plans when all nodes are live, or after this number of checks: it may have been cut off.
+const CHECKS_BEFORE_MOVES: usize = 6;
 
 /// Updates the map while this node leads the system partition, until `stop` is dropped.
 pub fn run(node: NodeHandle, mut stop: watch::Receiver<bool>) -> BoxFuture<'static, ()> {
@@ -32,15 +37,50 @@ async fn keep(node: &NodeHandle) {
     let system = node.0.partitions.last().expect("every node has the system partition");
     let mut leader = system.leader.clone();
     while leader.wait_for(|leader| *leader == Some(own)).await.is_ok() {
-        let map = node.0.roster.map();
-        let command = wanted(node, &map).into_iter().find(|command| changes(&map, command));
-        if let Some(command) = command
-            && let Err(error) = node.change_map(&command).await
-        {
-            tracing::debug!(%error, ?command, "cannot change the cluster map; will retry");
+        let mut lost = BTreeSet::new();
+        for checks in (0..).take_while(|_| *leader.borrow() == Some(own)) {
+            if let Err(error) = check(node, checks < CHECKS_BEFORE_MOVES).await {
+                tracing::debug!(%error, "cannot change the cluster map; will retry");
+            }
+            if checks >= CHECKS_BEFORE_MOVES {
+                report_lost(node, &mut lost);
+            }
+            node.0.clock.sleep(PAUSE).await;
         }
-        node.0.clock.sleep(PAUSE).await;
     }
+}
+
+/// Logs the lost nodes that are not in `known` yet.
+fn report_lost(node: &NodeHandle, known: &mut BTreeSet<NodeId>) {
+    let map = node.map();
+    let is_lost = |id: &NodeId| map.takes_replicas(*id) && node.0.directory.health(*id) == Health::Lost;
+    let lost: BTreeSet<_> = map.nodes.keys().copied().filter(is_lost).collect();
+    for id in lost.difference(known) {
+        tracing::warn!(
+            "node {id} has been down for {:?}; its replicas are replaced as far as there are other nodes",
+            node.0.config.replace_after
+        );
+    }
+    *known = lost;
+}
+
+async fn check(node: &NodeHandle, is_new_leader: bool) -> Result<(), AdminError> {
+    let (map, directory) = (node.map(), &node.0.directory);
+    let commands: Vec<_> = wanted(node, &map)
+        .into_iter()
+        .filter(|command| changes(&map, command))
+        .collect();
+    for command in &commands {
+        node.change_map(command).await?;
+    }
+    let hears_all = || map.nodes.keys().all(|node| directory.health(*node) == Health::Live);
+    if commands.is_empty()
+        && (!is_new_leader || hears_all())
+        && let Some(command) = plan(&map, &directory.reports(), |node| directory.health(node))
+    {
+        node.change_map(&command).await?;
+    }
+    Ok(())
 }
 
 /// Whether `command` would change `map`.
@@ -59,10 +99,12 @@ fn wanted(node: &NodeHandle, map: &ClusterMap) -> Vec<MapCommand> {
     let said = node.0.roster.reported().into_iter().chain([own]);
     let news = said.filter(|(id, said)| map.nodes.get(id).is_some_and(|known| known != said));
     let updates = news.map(|(id, node)| MapCommand::Update { id, node });
-    let removed = node.0.roster.removed_everywhere().into_iter();
-    let removals = removed.map(|(id, since)| MapCommand::Forget { id, since });
+    let removals = map.leaving.iter().map(|(&id, &since)| MapCommand::Forget { id, since });
     let level = map.lowest_level();
-    updates.chain(removals).chain([MapCommand::Raise { level }]).collect()
+    updates
+        .chain(removals)
+        .chain((level > map.level).then_some(MapCommand::Raise { level }))
+        .collect()
 }
 
 /// The command that founds the cluster with the first members of the system partition.

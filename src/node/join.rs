@@ -46,7 +46,7 @@ impl NodeBuilder {
     /// starts at once. The cluster provides its name and the number of partitions, and the node id if
     /// [`NodeConfig::node_id`] is zero. Retries without a time limit.
     ///
-    /// The node becomes a member of all partitions after that; [`NodeHandle::settled`] waits for it.
+    /// The node gets its replicas after that; [`NodeHandle::settled`] waits for it.
     ///
     /// # Errors
     /// [`JoinError`] if the cluster refuses the node, or the node cannot start.
@@ -80,6 +80,8 @@ impl NodeBuilder {
     }
 }
 
+/// The interval at which a new node looks at its progress.
+const SETTLE_PAUSE: Duration = Duration::from_millis(100);
 /// How long a node that was already admitted waits for the cluster before it starts.
 const LOOK_MAX: Duration = Duration::from_secs(2);
 
@@ -175,17 +177,28 @@ pub(super) fn map_node(config: &NodeConfig, storage_id: StorageId, incarnation: 
         peer_address: config.peer_address.clone(),
         priority: config.priority,
         level: FeatureLevel::CURRENT,
+        zone: config.zone.clone(),
+        replication: config.replication,
     }
 }
 
 impl NodeHandle {
-    /// Waits until this node is a voter of all partitions, with its current address and priority. If the node stops
-    /// before, this never completes.
+    /// Whether the cluster knows the current address and priority of this node, and no partition waits for its vote.
+    /// More replicas may follow, to balance the load.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        let ((own, address, priority), map) = (self.own_address(), self.map());
+        let mut awaited = map.each_placement().filter(|(partition, placement)| {
+            let has_room = placement.voters.len() < map.voters_wanted(*partition) && map.takes_replicas(own);
+            placement.incoming.contains(&own) || has_room && !placement.voters.contains(&own)
+        });
+        self.0.roster.is_current(own, &address, priority) && awaited.next().is_none()
+    }
+
+    /// Waits for [`NodeHandle::is_settled`]. If the node stops before, this never completes.
     pub async fn settled(&self) {
-        let mut changes = self.0.roster.changes();
-        while !self.unsettled().is_empty() {
-            // The sender exists as long as this handle.
-            let _ = changes.changed().await;
+        while !self.is_settled() {
+            self.0.clock.sleep(SETTLE_PAUSE).await;
         }
     }
 }

@@ -2,17 +2,14 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::audit::record;
 use crate::machine::{Answer, NewMachine, Outbox, RestoreError, Row, StateMachine, Ticket};
-use crate::map::{ClusterMap, MapCommand, MapOutcome};
+use crate::map::{ClusterMap, MapCommand, MapOutcome, Placement};
 use crate::types::{LogTime, PartitionId};
-use crate::wire::{decode_map, decode_map_command, encode_map};
-
-/// The key of the only row.
-const KEY: &[u8] = b"map";
+use crate::wire::decode_map_command;
+use crate::wire::placement::{decode_row, encode_rows};
 
 /// Receives each new cluster map.
 pub type OnMap = Arc<dyn Fn(Arc<ClusterMap>) + Send + Sync>;
@@ -32,6 +29,8 @@ pub fn with_map(machines: NewMachine, system: PartitionId, on_map: OnMap) -> New
 struct MapMachine {
     map: ClusterMap,
     is_saved: bool,
+    /// The placements in the last rows of this process.
+    saved: Vec<Arc<Placement>>,
     is_published: bool,
     on_map: OnMap,
 }
@@ -41,6 +40,7 @@ impl MapMachine {
         Self {
             map: ClusterMap::default(),
             is_saved: true,
+            saved: Vec::new(),
             is_published: true,
             on_map,
         }
@@ -59,10 +59,14 @@ fn audit(command: &MapCommand, outcome: &MapOutcome, revision: u64, at_ms: u64) 
         (MapCommand::Found { nodes, .. }, _) => ("node-founded", nodes.keys().collect()),
         (MapCommand::Admit { .. }, MapOutcome::Admitted(id)) => ("node-admitted", vec![id]),
         (MapCommand::Remove { id }, _) => ("node-leaving", vec![id]),
+        (MapCommand::Drain { id }, _) => ("node-draining", vec![id]),
         (MapCommand::Keep { id }, _) => ("node-kept", vec![id]),
         (MapCommand::Forget { id, .. }, _) => ("node-removed", vec![id]),
         (MapCommand::Recover { id, .. }, _) => ("node-recovered", vec![id]),
-        (MapCommand::Admit { .. } | MapCommand::Update { .. } | MapCommand::Raise { .. }, _) => return,
+        (
+            MapCommand::Admit { .. } | MapCommand::Update { .. } | MapCommand::Raise { .. } | MapCommand::Place { .. },
+            _,
+        ) => return,
     };
     for node in nodes {
         record!(at_ms, event, node = node.0, revision);
@@ -100,25 +104,29 @@ impl StateMachine for MapMachine {
     }
 
     fn take_changes(&mut self) -> Vec<Row> {
-        let is_saved = std::mem::replace(&mut self.is_saved, true);
-        let row = || Row {
-            key: Bytes::from_static(KEY),
-            value: Some(encode_map(&self.map)),
-        };
-        Vec::from_iter((!is_saved).then(row))
+        if std::mem::replace(&mut self.is_saved, true) {
+            return Vec::new();
+        }
+        let saved = std::mem::replace(&mut self.saved, self.map.placements.clone());
+        encode_rows(&self.map, &saved)
+            .into_iter()
+            .map(|(key, value)| Row {
+                key,
+                value: Some(value),
+            })
+            .collect()
     }
 
     fn restore(&mut self, key: &[u8], value: &[u8]) -> Result<(), RestoreError> {
-        if key != KEY {
-            return Err(RestoreError("unknown row key in the system partition".to_owned()));
-        }
-        self.map = decode_map(value).map_err(|error| RestoreError(error.to_string()))?;
+        decode_row(&mut self.map, key, value).map_err(|error| RestoreError(error.to_string()))?;
         self.is_published = false;
         Ok(())
     }
 
     fn digest(&self) -> u64 {
-        xxh3_64(&encode_map(&self.map))
+        encode_rows(&self.map, &[])
+            .iter()
+            .fold(0, |digest, (_, value)| digest ^ xxh3_64(value))
     }
 }
 

@@ -89,7 +89,9 @@
 mod administer;
 mod builder;
 mod checks;
+mod directory;
 mod environment;
+mod exchange;
 mod failure;
 mod handle;
 mod housekeeping;

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use crate::config::NodeConfig;
+use crate::config::{Keeping, NodeConfig};
 use crate::env::Env;
 use crate::events::{Feed, NodeEvent};
 use crate::limits;
+use crate::map::Placement;
 use crate::node::NodeFailure;
 use crate::node::failure::FailureCell;
 use crate::node::handle::PartitionView;
@@ -17,7 +18,7 @@ use crate::partition::room::StateBytes;
 use crate::partition::{Actor, Core, EventLoop, Mailbox, Shared};
 use crate::raft::{self, DurableLog, EntryReader, Membership, Position, Raft};
 use crate::storage::{self, LogStore, StateMark, StorageError};
-use crate::types::{Index, PartitionId};
+use crate::types::{Index, NodeId, PartitionId};
 
 /// The parameters for the start of the partitions.
 pub(super) struct ActorStart<'a> {
@@ -25,7 +26,7 @@ pub(super) struct ActorStart<'a> {
     pub config: &'a NodeConfig,
     pub shared: &'a Shared,
     pub failure: &'a FailureCell,
-    /// The membership before the first log entry.
+    /// The founders; none if this node has joined later.
     pub initial: &'a Membership,
 }
 
@@ -33,7 +34,7 @@ pub(super) struct ActorStart<'a> {
 type Started = (Vec<PartitionView>, Vec<oneshot::Receiver<()>>);
 
 impl ActorStart<'_> {
-    /// Restores all partitions, adds their members to `roster`, and starts an event loop for each inbox.
+    /// Restores all partitions, adds the members of the cluster to `roster`, and starts an event loop for each inbox.
     pub fn all(
         &self,
         mailboxes: &[Mailbox],
@@ -46,7 +47,9 @@ impl ActorStart<'_> {
         for (partition, mailbox) in (0..).map(PartitionId).zip(mailboxes) {
             let event_loop = mailbox.event_loop();
             let actor = self.restore(partition, &limits, mailbox)?;
-            roster.set(partition, actor.members());
+            if partition == PartitionId::system(self.config.partitions) {
+                roster.set(actor.members());
+            }
             views.push(PartitionView {
                 status: actor.status(),
                 leader: actor.leader(),
@@ -54,7 +57,8 @@ impl ActorStart<'_> {
             actors[event_loop].push(actor);
         }
         let loops = inboxes.into_iter().zip(actors);
-        let loops = loops.map(|(inbox, actors)| self.spawn(EventLoop::new(inbox, actors, self.shared.clone())));
+        let loops =
+            loops.map(|(inbox, actors)| self.spawn(EventLoop::new(inbox, actors, self.shared.clone(), self.config)));
         Ok((views, loops.collect()))
     }
 
@@ -95,7 +99,7 @@ impl ActorStart<'_> {
             failure: self.failure.clone(),
         };
         let membership = if mark.applied == Position::default() {
-            self.initial.clone()
+            self.first_members(partition)
         } else {
             mark.membership.clone()
         };
@@ -112,10 +116,25 @@ impl ActorStart<'_> {
         );
         let core = Core::new(partition, raft, machine, mark)
             .with_partitions(self.config.partitions)
-            .with_keeping(self.config.keeping)
+            .with_keeping(self.keeping())
             .with_watches(events, self.config.watchers_max)
             .with_limit(states);
         Ok(Actor::new(partition, core, mailbox.clone(), shared))
+    }
+
+    fn first_members(&self, partition: PartitionId) -> Membership {
+        first_members(self.initial, self.config.node_id, partition, self.config.partitions)
+    }
+
+    fn keeping(&self) -> Keeping {
+        let (keeping, share) = (
+            self.config.keeping,
+            limits::UNCOMPACTED_ENTRIES_MAX / u64::from(self.config.partitions),
+        );
+        Keeping {
+            compact_entries: keeping.compact_entries.min(share),
+            ..keeping
+        }
     }
 
     fn spawn(&self, partitions: EventLoop) -> oneshot::Receiver<()> {
@@ -127,6 +146,16 @@ impl ActorStart<'_> {
         };
         self.env.spawn.spawn("partitions", Box::pin(run));
         ended
+    }
+}
+
+/// The membership of a partition on the node `own` before its first log entry; empty if it begins on other nodes.
+pub(super) fn first_members(founders: &Membership, own: NodeId, partition: PartitionId, partitions: u32) -> Membership {
+    let voters = Placement::first(&Vec::from_iter(founders.voters()), partition, partitions).voters;
+    let is_system = partition == PartitionId::system(partitions);
+    match is_system || voters.contains(&own) {
+        true => founders.with_voters(&voters, is_system),
+        false => Membership::default(),
     }
 }
 

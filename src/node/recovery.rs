@@ -17,12 +17,14 @@ use tokio::sync::oneshot;
 use crate::env::Env;
 use crate::hlc::Hlc;
 use crate::limits;
-use crate::machine::{NewMachine, Recovery};
+use crate::machine::{NewMachine, Outbox, Recovery, StateMachine, Ticket};
 use crate::map::{ClusterMap, MapCommand};
+use crate::node::partitions::first_members;
 use crate::raft::{Entry, HardState, Membership, Persist, Position, is_membership};
 use crate::storage::{self, FailureHandler, Home, LogStore, LogWrite, Opened, StateMark, StorageError};
 use crate::types::{ClusterId, NodeId, PartitionId, PersistId};
-use crate::wire::{decode_batch, decode_map, decode_map_command, encode_batch, encode_map_command};
+use crate::wire::placement::decode_row;
+use crate::wire::{decode_batch, decode_map_command, encode_batch, encode_map_command};
 
 /// Why a data directory cannot be recovered.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,9 +34,16 @@ pub enum RecoverError {
     NoCluster,
     /// The node is not a voter.
     #[error(
-        "node {0} is not a voter of partition {1}, so most of the data of that partition may be missing; recover another node of the cluster"
+        "node {0} is not a voter of partition {1}, so it may lack all locks and fencing tokens of that partition. Recover a node that has all partitions. If \
+         there is none, give --first-token N, where N is greater than every token that was granted"
     )]
     NoVoter(NodeId, PartitionId),
+    /// The state of a partition shows that the start for the missing partitions is too low.
+    #[error(
+        "--first-token is too low: partition {0} has granted greater tokens already, and the missing partitions may have, too. \
+         An interrupted recovery has also raised the tokens. Give a much greater number; this attempt has changed nothing"
+    )]
+    StartTooLow(PartitionId),
     /// The data directory cannot be read or written.
     #[error(transparent)]
     Storage(#[from] StorageError),
@@ -63,16 +72,16 @@ pub async fn other_members(env: &Env) -> Result<BTreeMap<NodeId, String>, Recove
 }
 
 /// The last log entry of each partition on a stopped node, to find the best of several remaining nodes: as in
-/// elections, a later term is newer, then a higher index. Changes nothing.
+/// elections, a later term is newer, then a higher index. `None` if the node lacks the partition. Changes nothing.
 ///
 /// # Errors
 /// As [`stored_home`].
-pub async fn last_entries(env: &Env) -> Result<Vec<(PartitionId, Position)>, RecoverError> {
+pub async fn last_entries(env: &Env) -> Result<Vec<(PartitionId, Option<Position>)>, RecoverError> {
     let home = stored_home(env)?;
     let opened = open(env, &home, false, Arc::new(|_| ()))?;
     let last = |partition| {
-        let applied = opened.state.load(partition, &mut |_, _| Ok(()))?.mark.applied;
-        Ok((partition, opened.log.recover(partition)?.log.last.max(applied)))
+        let Ending { last, is_complete, .. } = Ending::of(&opened, &home, partition)?;
+        Ok((partition, is_complete.then_some(last)))
     };
     let entries = PartitionId::all(home.partitions).map(last).collect();
     close(opened).await;
@@ -83,6 +92,9 @@ pub async fn last_entries(env: &Env) -> Result<Vec<(PartitionId, Position)>, Rec
 /// `machines` creates the state machines of the node. The new cluster grants nothing for the time `pause`. If there is
 /// a longer pause of an earlier recovery, that one counts, unless `ends_pause` is true.
 ///
+/// If this node is not a voter of a partition, the state of that partition is lost. This is accepted only if the state
+/// machine has a command that makes an empty state safe: [`StateMachine::opening`].
+///
 /// # Errors
 /// [`RecoverError`]. If a recovery was interrupted, it must be repeated before the node can start.
 pub async fn recover(
@@ -92,7 +104,7 @@ pub async fn recover(
     ends_pause: bool,
 ) -> Result<ClusterId, RecoverError> {
     let home = stored_home(env)?;
-    check_voter(env, &home).await?;
+    check_voter(env, &home, machines).await?;
     let cluster = storage::begin_recovery(env)?;
     let failure = Arc::new(Mutex::new(None));
     let seen = Arc::clone(&failure);
@@ -117,12 +129,65 @@ pub async fn recover(
 }
 
 /// Checks that the node can continue each partition, before anything is changed.
-async fn check_voter(env: &Env, home: &Home) -> Result<(), RecoverError> {
+async fn check_voter(env: &Env, home: &Home, machines: &NewMachine) -> Result<(), RecoverError> {
     let opened = open(env, home, false, Arc::new(|_| ()))?;
-    let mut partitions = PartitionId::all(home.partitions);
-    let result = partitions.try_for_each(|partition| Ending::of(&opened, home.node_id, partition).map(drop));
+    let result = check_partitions(&opened, home, machines);
     close(opened).await;
     result
+}
+
+fn check_partitions(opened: &Opened, home: &Home, machines: &NewMachine) -> Result<(), RecoverError> {
+    let mut lacks_some = false;
+    for partition in PartitionId::all(home.partitions) {
+        if !Ending::of(opened, home, partition)?.is_complete {
+            lacks_some = true;
+            if partition == PartitionId::system(home.partitions) || machines(partition).opening().is_none() {
+                return Err(RecoverError::NoVoter(home.node_id, partition));
+            }
+        }
+    }
+    for partition in (0..home.partitions).map(PartitionId).filter(|_| lacks_some) {
+        if newest_state(opened, partition, machines)?.opening().is_none() {
+            return Err(RecoverError::StartTooLow(partition));
+        }
+    }
+    Ok(())
+}
+
+/// The state of a partition after all entries of the log, committed or not.
+fn newest_state(
+    opened: &Opened,
+    partition: PartitionId,
+    machines: &NewMachine,
+) -> Result<Box<dyn StateMachine>, StorageError> {
+    let mut machine = machines(partition);
+    let mark = opened
+        .state
+        .load(partition, &mut |key, row| {
+            machine.restore(key, row).map_err(|error| error.to_string())
+        })?
+        .mark;
+    let (log, mut now, mut out) = (opened.log.recover(partition)?.log, mark.log_time, Outbox::discarding());
+    each_entry(&*opened.log, partition, log.base.max(mark.applied), log.last, |entry| {
+        if !is_membership(&entry.payload)
+            && let Ok(batch) = decode_batch(&entry.payload)
+        {
+            now = now.max(batch.log_time);
+            machine.advance(now, &mut out);
+            for (number, command) in batch.commands.into_iter().enumerate() {
+                machine.apply(
+                    now,
+                    Ticket {
+                        index: entry.index,
+                        number,
+                    },
+                    command,
+                    &mut out,
+                );
+            }
+        }
+    })?;
+    Ok(machine)
 }
 
 /// Opens the data directory while no node runs on it. `for_good` also deletes refusals of other nodes that are stored
@@ -157,10 +222,7 @@ async fn close(opened: Opened) {
 /// The cluster map after all entries of the log, committed or not.
 fn newest_map(opened: &Opened, system: PartitionId) -> Result<ClusterMap, StorageError> {
     let mut map = ClusterMap::default();
-    let mut restore = |_: &[u8], row: &[u8]| {
-        map = decode_map(row).map_err(|error| error.to_string())?;
-        Ok(())
-    };
+    let mut restore = |key: &[u8], row: &[u8]| decode_row(&mut map, key, row).map_err(|error| error.to_string());
     let applied = opened.state.load(system, &mut restore)?.mark.applied;
     let log = opened.log.recover(system)?.log;
     each_entry(&*opened.log, system, log.base.max(applied), log.last, |entry| {
@@ -182,14 +244,26 @@ async fn prepare_all(
     recovery: &Recovery,
 ) -> Result<(), RecoverError> {
     let system = PartitionId::system(home.partitions);
+    // The old placements are in force until the system partition has applied its new entries.
+    let mut map = newest_map(opened, system)?;
+    map.apply(&MapCommand::Recover {
+        id: home.node_id,
+        cluster: recovery.cluster,
+    });
+    let revision = map.revision;
     for partition in PartitionId::all(home.partitions) {
-        let command = if partition == system {
+        let commands = if partition == system {
             let (id, cluster) = (home.node_id, recovery.cluster);
-            Some(encode_map_command(&MapCommand::Recover { id, cluster }))
+            vec![encode_map_command(&MapCommand::Recover { id, cluster })]
         } else {
-            machines(partition).succession(recovery)
+            let machine = machines(partition);
+            machine
+                .opening()
+                .into_iter()
+                .chain(machine.succession(recovery))
+                .collect()
         };
-        prepare(opened, home.node_id, partition, command).await?;
+        prepare(opened, home, partition, commands, revision).await?;
     }
     Ok(())
 }
@@ -199,15 +273,16 @@ struct Ending {
     last: Position,
     /// Whether the log is replaced, because a snapshot was installed that is not part of it.
     is_replaced: bool,
-    /// The membership with the remaining node as the only voter.
-    alone: Membership,
+    members: Membership,
+    /// Whether this node has the state of the partition.
+    is_complete: bool,
     hard_state: HardState,
     mark: StateMark,
 }
 
 impl Ending {
     /// Reads the log of `partition`.
-    fn of(opened: &Opened, node: NodeId, partition: PartitionId) -> Result<Self, RecoverError> {
+    fn of(opened: &Opened, home: &Home, partition: PartitionId) -> Result<Self, RecoverError> {
         let loaded = opened.state.load(partition, &mut |_, _| Ok(()))?;
         let storage::Recovered { hard_state, log } = opened.log.recover(partition)?;
         let mark = loaded.mark;
@@ -218,38 +293,46 @@ impl Ending {
             (log.base, log.last)
         };
         let before = match mark.applied {
-            Position { index, .. } if index.0 == 0 => &opened.initial_membership,
+            Position { index, .. } if index.0 == 0 => {
+                &first_members(&opened.initial_membership, home.node_id, partition, home.partitions)
+            }
             _ => &mark.membership,
         };
         let newest = newest_membership(&*opened.log, partition, base.max(mark.applied), last)?;
-        let alone = newest.as_ref().unwrap_or(before).survived_by(node);
+        let (members, node) = (newest.as_ref().unwrap_or(before), home.node_id);
+        let has_map = partition == PartitionId::system(home.partitions) && members.standing(node).is_some();
         Ok(Self {
             last,
             is_replaced,
-            alone: alone.ok_or(RecoverError::NoVoter(node, partition))?,
+            members: members.clone(),
+            is_complete: members.has_vote(node) || has_map,
             hard_state,
             mark,
         })
     }
 }
 
-/// Appends an entry that makes `node` the only voter of `partition`, and an entry with `command`.
+/// Appends an entry that makes this node the only voter of `partition`, and an entry with `commands`.
 async fn prepare(
     opened: &Opened,
-    node: NodeId,
+    home: &Home,
     partition: PartitionId,
-    command: Option<Bytes>,
+    commands: Vec<Bytes>,
+    revision: u64,
 ) -> Result<(), RecoverError> {
     let Ending {
         last,
         is_replaced,
-        alone,
+        members,
         hard_state,
         mark,
-    } = Ending::of(opened, node, partition)?;
+        ..
+    } = Ending::of(opened, home, partition)?;
     let term = hard_state.term.max(last.term).next();
-    let batch = command.map(|command| encode_batch(mark.log_time, Hlc(0), false, vec![command]));
-    let payloads = [alone.encode()].into_iter().chain(batch);
+    let batch = (!commands.is_empty()).then(|| encode_batch(mark.log_time, Hlc(0), false, commands));
+    let payloads = [members.survived_by(home.node_id, revision).encode()]
+        .into_iter()
+        .chain(batch);
     let entry = |(index, payload)| Entry { index, term, payload };
     let indexes = std::iter::successors(Some(last.index.next()), |index| Some(index.next()));
     let persist = Persist {

@@ -1,13 +1,11 @@
 //! The members of the cluster, as far as this node knows them.
 //!
-//! The information comes from the memberships of its partitions, and from what peers send about themselves. The roster
-//! determines to which peers and addresses this node connects, which nodes are refused, and whether this node was
-//! removed: it stops when all partitions have removed it. It does not decide about members; the cluster map does.
+//! The information comes from the system partition, of which all nodes are members, and from what peers send. The
+//! roster determines to which peers and addresses this node connects, which nodes are refused, and whether this node
+//! was removed: it stops when all partitions have removed it. It does not decide about members; the cluster map does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
-
-use tokio::sync::watch;
 
 use crate::config::NodeConfig;
 use crate::limits;
@@ -17,10 +15,10 @@ use crate::node::NodeFailure;
 use crate::node::failure::FailureCell;
 use crate::partition::Members;
 use crate::raft::Member;
-use crate::types::{ClusterId, NodeId, PartitionId};
+use crate::types::{ClusterId, NodeId};
 use crate::wire::FrameHeader;
 
-/// The members of all partitions.
+/// The members of the cluster.
 pub struct NodeRoster {
     own: NodeId,
     /// The peer addresses in the settings.
@@ -30,12 +28,11 @@ pub struct NodeRoster {
     peers: Peers,
     failure: FailureCell,
     state: Mutex<State>,
-    changed: watch::Sender<()>,
 }
 
 struct State {
-    /// By partition, the system partition last; `None` until the members are known.
-    partitions: Vec<Option<Members>>,
+    /// `None` until the system partition is restored.
+    system: Option<Members>,
     map: Arc<ClusterMap>,
     /// The last entry that each other node has sent about itself.
     reported: BTreeMap<NodeId, MapNode>,
@@ -49,7 +46,7 @@ impl NodeRoster {
     #[must_use]
     pub fn new(config: &NodeConfig, peers: Peers, failure: FailureCell) -> Self {
         let state = State {
-            partitions: PartitionId::all(config.partitions).map(|_| None).collect(),
+            system: None,
             map: Arc::default(),
             reported: BTreeMap::new(),
             is_connecting: false,
@@ -63,7 +60,6 @@ impl NodeRoster {
             peers,
             failure,
             state: Mutex::new(state),
-            changed: watch::Sender::new(()),
         }
     }
 
@@ -73,13 +69,11 @@ impl NodeRoster {
         &self.peers
     }
 
-    /// Sets the memberships of `partition`.
-    pub fn set(&self, partition: PartitionId, members: Members) {
+    /// Sets the memberships of the system partition.
+    pub fn set(&self, members: Members) {
         let mut state = self.lock();
-        state.partitions[partition.0 as usize] = Some(members);
+        state.system = Some(members);
         self.note_change(&state);
-        drop(state);
-        self.changed.send_replace(());
     }
 
     /// Sets the cluster map, if it is newer.
@@ -127,7 +121,7 @@ impl NodeRoster {
         self.peers.address(node)
     }
 
-    /// All members of all partitions with their addresses, including this node.
+    /// All members with their addresses, including this node.
     #[must_use]
     pub fn members(&self) -> BTreeMap<NodeId, Member> {
         let state = self.lock();
@@ -135,20 +129,18 @@ impl NodeRoster {
         members.map(|(node, member)| (*node, member.clone())).collect()
     }
 
-    /// The partitions in which `node` is not yet a voter with this address and priority.
+    /// Whether the applied membership has `node` with this address and priority.
     #[must_use]
-    pub fn unsettled(&self, node: NodeId, address: &str, priority: u8) -> Vec<PartitionId> {
-        let is_settled = |members: &Members| {
-            let member = members.applied.members().get(&node);
-            member.is_some_and(|member| member.is_voter && member.address == address && member.priority == priority)
-        };
+    pub fn is_current(&self, node: NodeId, address: &str, priority: u8) -> bool {
         let state = self.lock();
-        let partitions = (0..).map(PartitionId).zip(&state.partitions);
-        let unsettled = partitions.filter(|(_, members)| !members.as_ref().is_some_and(is_settled));
-        unsettled.map(|(partition, _)| partition).collect()
+        let member = state
+            .system
+            .as_ref()
+            .and_then(|members| members.applied.members().get(&node));
+        member.is_some_and(|member| member.address == address && member.priority == priority)
     }
 
-    /// All nodes that vote in any partition, as far as this node knows.
+    /// The voters of the system partition, as far as this node knows.
     #[must_use]
     pub fn voters(&self) -> BTreeSet<NodeId> {
         let members = self.members().into_iter();
@@ -174,34 +166,6 @@ impl NodeRoster {
     #[must_use]
     pub fn reported(&self) -> BTreeMap<NodeId, MapNode> {
         self.lock().reported.clone()
-    }
-
-    /// The nodes that are being removed, and that all partitions except the system partition have already removed. Each
-    /// has the revision of the map in which its removal began.
-    #[must_use]
-    pub fn removed_everywhere(&self) -> Vec<(NodeId, u64)> {
-        let state = self.lock();
-        let is_out = |node: NodeId, since: u64| {
-            let (_, others) = state
-                .partitions
-                .split_last()
-                .expect("every node has the system partition");
-            let has_removed = |members: &Members| {
-                let is_member = [&members.newest, &members.applied]
-                    .iter()
-                    .any(|m| m.members().contains_key(&node));
-                !is_member && members.applied.revision() >= since
-            };
-            others.iter().all(|members| members.as_ref().is_some_and(has_removed))
-        };
-        let leaving = state.map.leaving.iter().map(|(node, since)| (*node, *since));
-        leaving.filter(|(node, since)| is_out(*node, *since)).collect()
-    }
-
-    /// Notifies of each change of members in any partition.
-    #[must_use]
-    pub fn changes(&self) -> watch::Receiver<()> {
-        self.changed.subscribe()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -246,12 +210,12 @@ impl Roster for NodeRoster {
 
 impl State {
     fn newest(&self) -> impl Iterator<Item = &Members> {
-        self.partitions.iter().flatten()
+        self.system.iter()
     }
 
     fn is_member(&self, node: NodeId) -> bool {
         let mut newest = self.newest();
-        newest.any(|members| members.newest.members().contains_key(&node))
+        self.map.nodes.contains_key(&node) || newest.any(|members| members.newest.members().contains_key(&node))
     }
 
     /// Removes nodes that are not members until there is room for `node`.
@@ -270,7 +234,7 @@ impl State {
             let mut both = [&members.newest, &members.applied].into_iter();
             !both.any(|members| members.members().contains_key(&node))
         };
-        let system = self.partitions.last().and_then(Option::as_ref);
+        let system = self.system.as_ref();
         self.map.has_forgotten(node) && system.is_some_and(is_out)
     }
 
@@ -291,7 +255,8 @@ impl State {
         });
         let mut all = BTreeMap::<NodeId, Vec<String>>::new();
         let others = others.iter().filter(|(node, _)| !self.was_removed(**node));
-        for (node, address) in reported.chain(of_members).chain(others) {
+        let mapped = self.map.nodes.iter().map(|(node, known)| (node, &known.peer_address));
+        for (node, address) in reported.chain(of_members).chain(mapped).chain(others) {
             let addresses = all.entry(*node).or_default();
             if !addresses.contains(address) {
                 addresses.push(address.clone());

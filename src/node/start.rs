@@ -11,21 +11,20 @@ use crate::config::{ConfigError, NodeConfig};
 use crate::env::Env;
 use crate::hlc::SharedHybridClock;
 use crate::network::gate::{End, Phase};
-use crate::network::{Founding, Gate, Inbound, MessageSink, OwnNode, Peers, Roster};
+use crate::network::{Founding, Gate, Inbound, OwnNode, Peers, Roster};
 use crate::node::builder::{NodeBuilder, OpenStorage};
+use crate::node::exchange::Exchange;
 use crate::node::failure::FailureCell;
 use crate::node::handle::Inner;
 use crate::node::join::map_node;
-use crate::node::mailboxes::Mailboxes;
 use crate::node::map::{self, OnMap};
 use crate::node::partitions::ActorStart;
 use crate::node::roster::NodeRoster;
 use crate::node::{Node, NodeFailure, NodeHandle, Running, StartError, checks, housekeeping, ticker};
 use crate::partition::actor::{OnFailure, OnMembers};
-use crate::partition::mailbox::{Queues, TickSender};
 use crate::partition::snapshots::SnapshotShared;
-use crate::partition::{Event, Failure, Mailbox, Outbound, Shared};
-use crate::raft::{Membership, Message};
+use crate::partition::{Failure, Shared};
+use crate::raft::Membership;
 use crate::storage::{self, Fact, FailureHandler, Origin, PeerLife, Remember, StorageError};
 use crate::types::{NodeId, PartitionId};
 
@@ -72,31 +71,29 @@ impl NodeBuilder {
         let opened = open_storage(&env, &config, storage, &failure)?;
         let own = own_node(&config, &opened);
         let gate = gate(&config, &opened, &failure);
-        let Queues {
-            mailboxes,
-            inboxes,
-            ticks,
-        } = Queues::new(config.partitions as usize + 1, env.event_loops);
-        let mailboxes = Arc::new(Mailboxes::new(mailboxes));
         let (stop, stopped) = watch::channel(false);
         let hybrid = Arc::new(SharedHybridClock::new(Arc::clone(&env.clock)));
         let known = KnownPeers::new(opened.peers, opened.remember, &gate, &hybrid);
         let peers = Peers::new(&env, &own, &gate, &hybrid);
-        let roster = Arc::new(NodeRoster::new(&config, peers, failure.clone()));
-        let on_map = on_map(&roster, &mailboxes, &known.remember);
-        let machines = map::with_map(machines, mailboxes.system(), on_map);
-        let (inbound, listener) = listen(&env, &config, own.clone(), known, &mailboxes, &roster, &stopped).await?;
+        let (exchange, inboxes) = Exchange::new(
+            &config,
+            env.event_loops,
+            NodeRoster::new(&config, peers, failure.clone()),
+        );
+        let (roster, mailboxes) = (Arc::clone(&exchange.roster), Arc::clone(&exchange.mailboxes));
+        let machines = map::with_map(machines, mailboxes.system(), on_map(&exchange, &known.remember));
+        let (inbound, listener) = listen(&env, &config, own.clone(), known, &exchange, &stopped).await?;
         let shared = Shared {
             clock: Arc::clone(&env.clock),
             hybrid,
             log: opened.log,
             state: opened.state,
-            outbound: Arc::new(ToPeers(Arc::clone(&roster))),
+            outbound: Arc::clone(&exchange) as _,
             feed: feed.clone(),
             observer,
             spawn: Arc::clone(&env.spawn),
             snapshots: SnapshotShared::new(machines, config.keeping.snapshot_bytes_max),
-            on_members: on_members(&roster, &gate),
+            on_members: on_members(&roster, &gate, mailboxes.system()),
             on_failure: on_failure(&failure),
         };
         let start = ActorStart {
@@ -109,6 +106,7 @@ impl NodeBuilder {
         let (partitions, loops) = start.all(mailboxes.all(), inboxes, &roster)?;
         let handle = NodeHandle(Arc::new(Inner {
             own: own.node,
+            directory: Arc::clone(&exchange.directory),
             config,
             clock: Arc::clone(&env.clock),
             mailboxes,
@@ -125,7 +123,7 @@ impl NodeBuilder {
             listener,
             storage: opened.closed,
         };
-        Ok((Node { handle, running }, Tasks { env, ticks, stopped }))
+        Ok((Node { handle, running }, Tasks { env, exchange, stopped }))
     }
 }
 
@@ -176,18 +174,18 @@ fn after_founding(gate: &Gate, ticker: BoxFuture<'static, ()>) -> BoxFuture<'sta
 /// What the background tasks of a node need.
 struct Tasks {
     env: Env,
-    ticks: Vec<TickSender>,
+    exchange: Arc<Exchange>,
     stopped: watch::Receiver<bool>,
 }
 
 impl Tasks {
     /// Connects to the peers, and starts the tasks.
     fn begin(self, handle: &NodeHandle) {
-        let Self { env, ticks, stopped } = self;
+        let Self { env, exchange, stopped } = self;
         let gate = &handle.0.gate;
         handle.0.roster.connect();
         gate.set_voters(handle.0.roster.voters());
-        let ticker = ticker::run(Arc::clone(&env.clock), ticks, handle.0.config.tick, stopped.clone());
+        let ticker = ticker::run(Arc::clone(&env.clock), exchange, handle.0.config.tick, stopped.clone());
         env.spawn.spawn("ticker", after_founding(gate, ticker));
         env.spawn.spawn(
             "founding",
@@ -252,23 +250,23 @@ fn own_node(config: &NodeConfig, opened: &storage::Opened) -> OwnNode {
     }
 }
 
-fn on_members(roster: &Arc<NodeRoster>, gate: &Gate) -> OnMembers {
+fn on_members(roster: &Arc<NodeRoster>, gate: &Gate, system: PartitionId) -> OnMembers {
     let (roster, gate) = (Arc::clone(roster), gate.clone());
     Arc::new(move |partition, members| {
-        roster.set(partition, members);
-        gate.set_voters(roster.voters());
+        if partition == system {
+            roster.set(members);
+            gate.set_voters(roster.voters());
+        }
     })
 }
 
-fn on_map(roster: &Arc<NodeRoster>, mailboxes: &Arc<Mailboxes>, remember: &Remember) -> OnMap {
-    let (roster, mailboxes, remember) = (Arc::clone(roster), Arc::clone(mailboxes), Arc::clone(remember));
+fn on_map(exchange: &Arc<Exchange>, remember: &Remember) -> OnMap {
+    let (exchange, remember) = (Arc::clone(exchange), Arc::clone(remember));
     Arc::new(move |map| {
-        if map.level > roster.map().level {
+        if map.level > exchange.roster.map().level {
             remember(Fact::Level(map.level), Box::new(|| ()));
         }
-        roster.set_map(&map);
-        let notify = |mailbox: &Mailbox| mailbox.push(Event::Map(Arc::clone(&map)));
-        mailboxes.all().iter().for_each(notify);
+        exchange.set_map(&map);
     })
 }
 
@@ -302,12 +300,11 @@ async fn listen(
     config: &NodeConfig,
     own: OwnNode,
     known: KnownPeers,
-    mailboxes: &Arc<Mailboxes>,
-    roster: &Arc<NodeRoster>,
+    exchange: &Arc<Exchange>,
     stopped: &watch::Receiver<bool>,
 ) -> Result<(Arc<Inbound>, oneshot::Receiver<()>), StartError> {
-    let sink = Arc::new(ToPartitions(Arc::clone(mailboxes)));
-    let roster: Arc<dyn Roster> = Arc::clone(roster) as _;
+    let sink = Arc::clone(exchange);
+    let roster: Arc<dyn Roster> = Arc::clone(&exchange.roster) as _;
     let inbound = Arc::new(Inbound::new(
         own,
         known.peers,
@@ -347,22 +344,4 @@ fn on_failure(failure: &FailureCell) -> OnFailure {
             Failure::Conflict(partition, conflict) => NodeFailure::Conflict(partition, conflict),
         });
     })
-}
-
-struct ToPartitions(Arc<Mailboxes>);
-
-impl MessageSink for ToPartitions {
-    fn deliver(&self, partition: PartitionId, message: Message) {
-        if let Some(mailbox) = self.0.get(partition) {
-            mailbox.deliver(message);
-        }
-    }
-}
-
-struct ToPeers(Arc<NodeRoster>);
-
-impl Outbound for ToPeers {
-    fn send(&self, messages: Vec<(PartitionId, Message)>) {
-        self.0.peers().send(messages);
-    }
 }

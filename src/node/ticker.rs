@@ -10,12 +10,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::clock::{BoxFuture, Clock};
-use crate::partition::mailbox::TickSender;
+use crate::node::exchange::Exchange;
 
-/// Sends a tick to `loops` every `tick`, until `stop` is dropped.
+/// Sends a tick to `exchange` every `tick`, until `stop` is dropped.
 pub fn run(
     clock: Arc<dyn Clock>,
-    loops: Vec<TickSender>,
+    exchange: Arc<Exchange>,
     tick: Duration,
     mut stop: watch::Receiver<bool>,
 ) -> BoxFuture<'static, ()> {
@@ -28,7 +28,7 @@ pub fn run(
                 _ = stop.changed() => return,
                 () = sleep => {}
             }
-            loops.iter().for_each(TickSender::tick);
+            exchange.tick();
             next = (next + tick).max(clock.now());
         }
     })

@@ -1,15 +1,15 @@
 //! The status of a node.
 
-use std::sync::{Arc, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::map::ClusterMap;
 use crate::network::describe_unconfirmed;
 use crate::node::NodeHandle;
 use crate::node::handle::Inner;
-use crate::raft::Member;
-use crate::status::{NodeInfo, NodeStatus, SecurityStatus};
+use crate::status::{NodeInfo, NodeStatus, PartitionStatus, SecurityStatus};
 use crate::storage::PeerLife;
-use crate::types::{NodeId, PartitionId};
+use crate::types::{ClusterId, NodeId, PartitionId};
 
 impl NodeHandle {
     /// This node's id.
@@ -30,22 +30,42 @@ impl NodeHandle {
         self.0.inbound.address(peer)
     }
 
-    /// The leader of a partition, if the replica of this node knows one.
+    /// The leader of a partition, if this node knows one. It needs no replica for that.
     #[must_use]
     pub fn leader(&self, partition: PartitionId) -> Option<NodeId> {
-        *self.0.partitions.get(partition.0 as usize)?.leader.borrow()
+        self.0.leader(partition)
     }
 
-    /// Waits until the replica of this node learns of a new leader that is not `old`. That may never happen.
+    /// Waits until this node learns of a new leader that is not `old`. That may never happen.
     pub async fn wait_for_other_leader(&self, partition: PartitionId, old: NodeId) {
-        if let Some(view) = self.0.partitions.get(partition.0 as usize) {
-            let (mut leader, before) = (view.leader.clone(), self.leader(partition));
-            let is_new = |leader: &Option<NodeId>| ![None, before, Some(old)].contains(leader);
-            if leader.wait_for(is_new).await.is_ok() {
-                return;
+        let before = self.leader(partition);
+        if self
+            .await_leader(partition, |leader| leader != old && Some(leader) != before)
+            .await
+            .is_none()
+        {
+            std::future::pending().await
+        }
+    }
+
+    /// Waits for a wanted leader; `None` if the partition has stopped or does not exist.
+    pub(super) async fn await_leader(
+        &self,
+        partition: PartitionId,
+        is_wanted: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let mut own = self.0.partitions.get(partition.0 as usize)?.leader.clone();
+        let mut others = self.0.directory.new_leaders();
+        loop {
+            if let Some(leader) = self.leader(partition).filter(|leader| is_wanted(*leader)) {
+                return Some(leader);
+            }
+            tokio::select! {
+                biased;
+                changed = own.changed() => changed.ok()?,
+                changed = others.changed() => changed.ok()?,
             }
         }
-        std::future::pending().await
     }
 
     /// Whether the node has stopped to accept requests.
@@ -59,13 +79,6 @@ impl NodeHandle {
     pub fn own_address(&self) -> (NodeId, String, u8) {
         let config = &self.0.config;
         (config.node_id, config.peer_address.clone(), config.priority)
-    }
-
-    /// The partitions in which this node is not yet a voter with its current address and priority.
-    #[must_use]
-    pub fn unsettled(&self) -> Vec<PartitionId> {
-        let (node, address, priority) = self.own_address();
-        self.0.roster.unsettled(node, &address, priority)
     }
 
     /// The number of starts of the node on its data directory.
@@ -83,8 +96,9 @@ impl NodeHandle {
     /// The leader of each partition with keys, as far as this node knows.
     #[must_use]
     pub fn leaders(&self) -> Vec<Option<NodeId>> {
-        let partitions = self.0.partitions.iter().take(self.partitions() as usize);
-        partitions.map(|view| *view.leader.borrow()).collect()
+        (0..self.partitions())
+            .map(|partition| self.leader(PartitionId(partition)))
+            .collect()
     }
 
     /// The latest cluster map that this node has.
@@ -105,36 +119,108 @@ impl NodeHandle {
         }
     }
 
+    fn nodes(&self, map: &ClusterMap) -> Vec<NodeInfo> {
+        let info = |node, peer_address, priority| {
+            let own = (node == self.id()).then(|| self.0.config.client_address.clone());
+            // After a restart, a node that is down is known only from the cluster map.
+            let known = map.nodes.get(&node).cloned().unwrap_or_default();
+            let info = NodeInfo {
+                node,
+                client_address: own
+                    .or_else(|| self.client_address(node))
+                    .unwrap_or(known.client_address),
+                peer_address,
+                priority,
+                is_leaving: map.leaving.contains_key(&node),
+                is_draining: map.draining.contains(&node),
+                zone: known.zone,
+                ..NodeInfo::default()
+            };
+            (node, info)
+        };
+        let mapped = map
+            .nodes
+            .iter()
+            .map(|(node, known)| info(*node, known.peer_address.clone(), known.priority));
+        let members = self
+            .0
+            .roster
+            .members()
+            .into_iter()
+            .map(|(node, member)| info(node, member.address, member.priority));
+        let mut nodes: BTreeMap<_, _> = mapped.chain(members).collect();
+        for node in map
+            .placements
+            .iter()
+            .flat_map(|placement| placement.incoming.iter().chain(&placement.outgoing))
+        {
+            nodes.entry(*node).and_modify(|info| info.moves += 1);
+        }
+        for (report, placement) in self
+            .0
+            .directory
+            .reports()
+            .into_iter()
+            .zip(&map.placements)
+            .take(self.partitions() as usize)
+        {
+            if let Some(report) = report {
+                nodes.entry(report.leader).and_modify(|info| info.load += report.load);
+            }
+            for node in placement.voters.iter().chain(&placement.outgoing) {
+                nodes.entry(*node).and_modify(|info| {
+                    info.replicas += 1;
+                    info.leaderless += u32::from(report.is_none());
+                });
+            }
+        }
+        nodes.into_values().collect()
+    }
+
     /// The current status of the node.
     #[must_use]
     pub fn status(&self) -> NodeStatus {
+        let partitions = self.0.partitions.iter().map(|view| match view.status() {
+            status if status.has_state() => status,
+            PartitionStatus { partition, .. } => PartitionStatus {
+                partition,
+                leader: self.leader(partition),
+                ..PartitionStatus::default()
+            },
+        });
+        let mut partitions: Vec<_> = partitions.collect();
+        NodeStatus {
+            system: partitions.pop(),
+            partitions,
+            ..self.brief_status()
+        }
+    }
+
+    /// Why the node is not ready. `None` if it belongs to a cluster, knows a leader of each partition that it stores,
+    /// and knows at least one leader.
+    #[must_use]
+    pub fn not_ready(&self) -> Option<String> {
+        if self.0.gate.cluster() == ClusterId::default() {
+            return Some(format!("this node belongs to no cluster yet: {}", self.waits_for()));
+        }
+        let leaders = self.leaders();
+        let knows_none = leaders.iter().all(Option::is_none);
+        let mut all = leaders.iter().zip(&self.0.partitions);
+        let partition = all.position(|(leader, view)| leader.is_none() && (knows_none || view.status().has_state()))?;
+        Some(format!("this node knows no leader of partition {partition}"))
+    }
+
+    /// The status without the partitions.
+    #[must_use]
+    pub fn brief_status(&self) -> NodeStatus {
         let Inner {
             config,
             gate,
             inbound,
             roster,
-            partitions,
             ..
         } = &*self.0;
         let map = roster.map();
-        let info = |(node, member): (NodeId, Member)| {
-            let own = (node == config.node_id).then(|| config.client_address.clone());
-            // After a restart, a node that is down is known only from the cluster map.
-            let mapped = || Some(map.nodes.get(&node)?.client_address.clone());
-            let client_address = own.or_else(|| inbound.address(node)).or_else(mapped);
-            let Member { address, priority, .. } = member;
-            NodeInfo {
-                node,
-                client_address: client_address.unwrap_or_default(),
-                peer_address: address,
-                priority,
-                is_leaving: map.leaving.contains_key(&node),
-            }
-        };
-        let mut partitions: Vec<_> = partitions
-            .iter()
-            .map(|view| view.status.lock().unwrap_or_else(PoisonError::into_inner).clone())
-            .collect();
         NodeStatus {
             cluster: config.cluster.clone(),
             cluster_id: gate.cluster(),
@@ -145,9 +231,10 @@ impl NodeHandle {
             level: map.level,
             node_id: config.node_id,
             client_address: config.client_address.clone(),
-            nodes: roster.members().into_iter().map(info).collect(),
-            system: partitions.pop(),
-            partitions,
+            nodes: self.nodes(&map),
+            replication: u32::try_from(map.replication).expect("at most REPLICATION_MAX"),
+            system: None,
+            partitions: Vec::new(),
             clocks_ahead: inbound.clocks_ahead(),
             state_bytes_max: config.state_bytes_max as u64,
         }

@@ -19,7 +19,9 @@ use crate::partition::failure::Failure;
 use crate::partition::log_clock::Now;
 use crate::partition::mailbox::Mailbox;
 use crate::partition::observer::Observer;
+use crate::partition::sleepers::{Heartbeats, Sleep, Summary};
 use crate::partition::snapshots::{SnapshotShared, SnapshotTasks};
+use crate::raft::sleep::Contact;
 use crate::raft::{Message, Persist};
 use crate::status::PartitionStatus;
 use crate::storage::{InstallWrite, LogStore, LogWrite, StateMark, StateStore, StateWrite};
@@ -29,6 +31,9 @@ use crate::types::{Index, NodeId, PartitionId, Term};
 pub trait Outbound: Send + Sync {
     /// Sends these messages, each from a partition.
     fn send(&self, messages: Vec<(PartitionId, Message)>);
+
+    /// Sends a heartbeat to each node.
+    fn send_heartbeats(&self, heartbeats: Heartbeats);
 }
 
 /// The objects that all partitions of a node share.
@@ -133,6 +138,23 @@ impl Actor {
     /// The partition.
     pub(super) const fn partition(&self) -> PartitionId {
         self.partition
+    }
+
+    /// As [`Core::summary`].
+    pub(super) fn summary(&self) -> Summary {
+        self.core.summary()
+    }
+
+    /// As [`Core::try_sleep`].
+    pub(super) fn try_sleep(&mut self) -> Option<Sleep> {
+        let sleep = self.events.is_empty().then(|| self.core.try_sleep())??;
+        self.publish(false);
+        Some(sleep)
+    }
+
+    /// As [`Core::wake`].
+    pub(super) fn wake(&mut self, contacts: impl Iterator<Item = Contact>) {
+        self.core.wake(contacts);
     }
 
     /// Adds an event for the next turn.

@@ -9,6 +9,8 @@ mod invariants;
 mod keeping;
 mod members;
 mod serving;
+mod sleeping;
+mod vacating;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -118,7 +120,11 @@ pub struct Core {
     /// This partition's share of the node's memory limit.
     share: Share,
     saving: bool,
-    ticks_since_save: u32,
+    is_save_due: bool,
+    /// The number of ticks for which it must not sleep.
+    awake_ticks: u32,
+    /// The number of commands and queries since the start.
+    requests: u64,
     checkpoints: Checkpoints,
     snapshots: Snapshots,
     /// Whether a snapshot was installed since the last flush.
@@ -161,7 +167,9 @@ impl Core {
             keeping: Keeping::default(),
             share: StateBytes::new(usize::MAX).share(),
             saving: false,
-            ticks_since_save: 0,
+            is_save_due: false,
+            awake_ticks: 0,
+            requests: 0,
             checkpoints: Checkpoints::default(),
             snapshots: Snapshots::default(),
             installed_now: false,
@@ -250,11 +258,15 @@ impl Core {
 
     /// Processes one event. The next flush returns its effects.
     pub fn handle(&mut self, event: Event) {
+        self.requests += u64::from(matches!(event, Event::Propose { .. } | Event::Query { .. }));
         match event {
             // The state is about to be replaced, so it must not change. Peers send messages again, and the next tick
             // will come.
-            Event::Tick | Event::Message(_) if self.snapshots.is_installing() => {}
+            Event::Tick | Event::Message(_) | Event::NodeHeartbeat(..) if self.snapshots.is_installing() => {}
             Event::Tick => self.tick(),
+            Event::Save => self.is_save_due = true,
+            Event::Wake { checks_peers: true } => self.stay_awake(),
+            Event::NodeHeartbeat(from, said) => self.raft.handle_node_heartbeat(from, said.commit, said.compact),
             Event::Message(message) => self.step(message),
             Event::Persisted(id) => self.raft.persisted(id),
             Event::StateSaved(mark) => self.state_saved(mark),
@@ -267,22 +279,23 @@ impl Core {
             Event::SnapshotStaged { at, after, finished } => self.snapshots.staged(at, after, finished),
             Event::SnapshotDropped(at) => self.snapshots.dropped(at),
             Event::SnapshotInstalled => self.finish_install(),
-            Event::Map(map) => self.set_map(map),
+            Event::Assigned(assignment) => self.assign(assignment),
             Event::CheckRemoval { node, reply } => self.check_removal(node, reply),
             Event::TransferLeader { to, reply } => self.transfer_leader(to, reply),
             Event::Checkpoint(reply) => self.begin_checkpoint(reply),
             Event::HandOver(done) => self.begin_hand_over(done),
-            Event::Stop => {}
+            Event::Stop | Event::Wake { checks_peers: false } => {}
         }
     }
 
     fn tick(&mut self) {
-        self.ticks_since_save = self.ticks_since_save.saturating_add(1);
+        self.awake_ticks = self.awake_ticks.saturating_sub(1);
         self.raft.tick();
         self.snapshots.tick();
+        self.snapshots.abandon_if_needless(&self.raft);
         self.follow_map();
         self.balance();
-        self.followers = self.raft.follower_statuses().into();
+        self.note_followers();
     }
 
     /// A message of a peer: for Raft, or with rows of a snapshot.
@@ -290,6 +303,8 @@ impl Core {
         match message.body {
             Body::SnapshotRequest { at, after } => self.snapshots.requested(message.from, at, after),
             Body::SnapshotRows(rows) => self.snapshots.arrived(*rows),
+            Body::VacateRequest => self.answer_vacate_request(message.from),
+            Body::Removed { at } => self.vacate(message, at),
             Body::TimeoutNow { stays: true } => {
                 self.raft.step(message);
                 self.note_chosen(self.raft.term());
@@ -321,6 +336,7 @@ impl Core {
         }
         self.expire_callers(now);
         self.propose_commands(now);
+        self.stamp_for_new_voter(now);
         self.begin_reads(now);
         self.answer_removal_checks(now);
         self.drain_raft(now, &mut effects);
@@ -345,7 +361,7 @@ impl Core {
     }
 
     fn carry_snapshots(&mut self, effects: &mut Effects) {
-        if std::mem::take(&mut self.installed_now) {
+        if std::mem::take(&mut self.installed_now) && self.raft.has_state() {
             effects.installed = Some(self.applied.index);
             effects
                 .applied
@@ -414,6 +430,7 @@ impl Core {
         if self.clock.is_none() && self.raft.may_serve() {
             self.clock = Some(LogClock::start(passed, self.hlc, now.monotonic));
             self.watches.lead(now.monotonic + self.keeping.events_for);
+            self.open_state(now);
             self.anchor_time(now);
         }
         reads_confirmed.into_iter().for_each(|read| self.pending.confirm(read));

@@ -1,17 +1,16 @@
 //! The events of a partition, and the replies to callers.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::error::{NotLeader, Overloaded, PartitionError};
 use crate::machine::Answer;
-use crate::map::ClusterMap;
+use crate::map::Assignment;
 use crate::partition::mailbox::Place;
 use crate::partition::snapshots::Finished;
 use crate::partition::watches::WatchRequest;
-use crate::raft::{Message, Position, ReconfigureError, SnapshotRows};
+use crate::raft::{Leadership, Message, Position, ReconfigureError, SnapshotRows};
 use crate::storage::StateMark;
 use crate::types::{NodeId, PersistId};
 
@@ -19,6 +18,15 @@ use crate::types::{NodeId, PersistId};
 pub enum Event {
     /// A tick of the clock.
     Tick,
+    /// It is time to save changed rows. All partitions do that together, so they share one sync.
+    Save,
+    /// A sleeping replica must look at the time, or at its peers.
+    Wake {
+        /// Whether a peer has failed or returned.
+        checks_peers: bool,
+    },
+    /// The part of this node's heartbeat that is about this partition.
+    NodeHeartbeat(NodeId, Leadership),
     /// A message from a peer's replica.
     Message(Message),
     /// This write to the log and all earlier ones are durable.
@@ -57,21 +65,21 @@ pub enum Event {
         /// The rows.
         rows: Box<SnapshotRows>,
     },
-    /// Received rows of a snapshot are durable.
+    /// Received rows of a snapshot are being stored, and there is room for more.
     SnapshotStaged {
         /// The position of the snapshot.
         at: Position,
-        /// The last durable key.
+        /// The last key.
         after: Bytes,
-        /// The complete state, if these were the last rows.
+        /// The complete state, if these were the last rows, and all are durable.
         finished: Option<Box<Finished>>,
     },
     /// This snapshot cannot be received.
     SnapshotDropped(Position),
     /// The received snapshot is now the durable state.
     SnapshotInstalled,
-    /// A newer cluster map. The members of the partition will be changed to match it.
-    Map(Arc<ClusterMap>),
+    /// The cluster map has a new placement for this partition. The members will be changed to match it.
+    Assigned(Assignment),
     /// An operator asks whether a node could be removed from the partition now.
     CheckRemoval {
         /// The node.
@@ -110,6 +118,9 @@ pub enum AdminRefusal {
     /// There is no other voter, or none is live.
     #[error("there is no other voter that is reachable and could become leader")]
     NoSuccessor,
+    /// The chosen leader has no vote in this partition.
+    #[error("node {0} is not a voter of this partition; `kapu partition list` shows its voters")]
+    NoVoter(NodeId),
     /// Too many requests are waiting.
     #[error(transparent)]
     Overloaded(Overloaded),

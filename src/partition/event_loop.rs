@@ -6,10 +6,12 @@
 
 use std::sync::Arc;
 
+use crate::config::NodeConfig;
 use crate::partition::actor::{Actor, OnFailure, Shared};
 use crate::partition::event::Event;
 use crate::partition::failure::Failure;
 use crate::partition::mailbox::{Inbox, Letter};
+use crate::partition::sleepers::{Sleepers, Summary};
 use crate::raft::{Message, Position};
 use crate::storage::LogWrite;
 use crate::types::PartitionId;
@@ -45,16 +47,25 @@ pub struct EventLoop {
     actors: Vec<Option<Actor>>,
     /// The partitions with events in this iteration.
     ready: Vec<usize>,
+    /// The partitions that get ticks.
+    awake: Vec<usize>,
+    sleepers: Sleepers,
     shared: Shared,
 }
 
 impl EventLoop {
     /// A loop that runs `actors`, in the order of their mailboxes.
     #[must_use]
-    pub fn new(inbox: Inbox, actors: Vec<Actor>, shared: Shared) -> Self {
+    pub fn new(inbox: Inbox, actors: Vec<Actor>, shared: Shared, config: &NodeConfig) -> Self {
         assert_eq!(actors.len(), inbox.partitions(), "each mailbox has a partition");
         Self {
             inbox,
+            awake: (0..actors.len()).collect(),
+            sleepers: Sleepers::new(
+                actors.iter().map(Actor::summary),
+                config.election_ticks,
+                config.keeping.save_ticks,
+            ),
             actors: actors.into_iter().map(Some).collect(),
             ready: Vec::new(),
             shared,
@@ -73,7 +84,16 @@ impl EventLoop {
             for slot in self.ready.drain(..) {
                 self.actors[slot].take_if(|actor| {
                     watch.0 = actor.partition();
-                    actor.turn(now, &mut flush).is_break()
+                    let has_stopped = actor.turn(now, &mut flush).is_break();
+                    self.sleepers.update(
+                        slot,
+                        if has_stopped {
+                            Summary::default()
+                        } else {
+                            actor.summary()
+                        },
+                    );
+                    has_stopped
                 });
             }
             self.carry_out(flush);
@@ -84,12 +104,40 @@ impl EventLoop {
     fn dispatch(&mut self, letter: Letter) {
         match letter {
             Letter::Event(slot, event) => self.push(slot, event),
-            Letter::Tick => (0..self.actors.len()).for_each(|slot| self.push(slot, Event::Tick)),
+            Letter::Tick => self.tick(),
+            Letter::Heartbeat(from, heartbeat) => {
+                for (slot, event) in self.sleepers.receive(from, &heartbeat) {
+                    self.push(slot, event);
+                }
+            }
+        }
+    }
+
+    /// Lets the partitions without work sleep, and passes a tick to the others.
+    fn tick(&mut self) {
+        for slot in std::mem::take(&mut self.awake) {
+            let Some(actor) = &mut self.actors[slot] else { continue };
+            if let Some(sleep) = actor.try_sleep() {
+                self.sleepers.update(slot, actor.summary());
+                self.sleepers.sleep(slot, &sleep);
+            } else {
+                self.awake.push(slot);
+                self.push(slot, Event::Tick);
+            }
+        }
+        let (events, heartbeats) = self.sleepers.tick(self.shared.clock.now_with_suspend());
+        events.into_iter().for_each(|(slot, event)| self.push(slot, event));
+        if let Some(heartbeats) = heartbeats {
+            self.shared.outbound.send_heartbeats(heartbeats);
         }
     }
 
     fn push(&mut self, slot: usize, event: Event) {
         if let Some(actor) = &mut self.actors[slot] {
+            if let Some(contacts) = self.sleepers.wake(slot) {
+                actor.wake(contacts);
+                self.awake.push(slot);
+            }
             if !actor.has_events() {
                 self.ready.push(slot);
             }

@@ -99,6 +99,13 @@ impl LogClock {
         self.last
     }
 
+    /// The monotonic time at which log time reaches `time`.
+    #[must_use]
+    pub const fn time_of(&self, time: LogTime) -> Duration {
+        self.started
+            .saturating_add(Duration::from_millis(self.from.until(time)))
+    }
+
     /// The hybrid time of the next entry; `now` is the time of the node's hybrid clock.
     pub fn stamp_hybrid(&mut self, now: Hlc) -> Hlc {
         let stamp = self.stamped.map_or(now, |last| now.max(last.next()));

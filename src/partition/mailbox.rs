@@ -18,7 +18,8 @@ use crate::error::{Overloaded, PartitionError};
 use crate::limits;
 use crate::partition::event::{AdminCallback, AdminRefusal, Event, Reply};
 use crate::partition::watches::WatchRequest;
-use crate::raft::Message;
+use crate::raft::{Message, NodeHeartbeat};
+use crate::types::NodeId;
 
 /// The sending end of a mailbox. Cheap to clone.
 #[derive(Clone)]
@@ -49,20 +50,29 @@ pub enum Letter {
     Event(usize, Event),
     /// A tick of the clock, for all partitions of the loop.
     Tick,
+    /// A heartbeat of another node, for all partitions of the loop.
+    Heartbeat(NodeId, Arc<NodeHeartbeat>),
 }
 
 /// The receiving end of all mailboxes of an event loop.
 pub struct Inbox {
     letters: mpsc::UnboundedReceiver<Letter>,
     counters: Vec<Arc<Counters>>,
-    ticking: Arc<AtomicBool>,
+    waiting: Arc<Waiting>,
 }
 
-/// Sends ticks to an event loop.
-pub struct TickSender {
+/// The waiting letters for all partitions of a loop.
+#[derive(Default)]
+struct Waiting {
+    tick: AtomicBool,
+    heartbeats: AtomicUsize,
+}
+
+/// Sends ticks and node heartbeats to an event loop.
+#[derive(Clone)]
+pub struct LoopSender {
     letters: mpsc::UnboundedSender<Letter>,
-    /// Whether a tick is waiting.
-    ticking: Arc<AtomicBool>,
+    waiting: Arc<Waiting>,
 }
 
 /// The ends of all queues of a node.
@@ -72,7 +82,7 @@ pub struct Queues {
     /// The inbox of each event loop.
     pub inboxes: Vec<Inbox>,
     /// One for each event loop.
-    pub ticks: Vec<TickSender>,
+    pub ticks: Vec<LoopSender>,
 }
 
 impl Queues {
@@ -111,25 +121,34 @@ fn event_loop_of(partition: usize, loops: usize) -> usize {
     ((partition as u64 + first % loops as u64) % loops as u64) as usize
 }
 
-fn queue() -> (TickSender, Inbox) {
+fn queue() -> (LoopSender, Inbox) {
     let (sender, receiver) = mpsc::unbounded_channel();
-    let ticking = Arc::<AtomicBool>::default();
-    let ticks = TickSender {
+    let waiting = Arc::<Waiting>::default();
+    let ticks = LoopSender {
         letters: sender,
-        ticking: Arc::clone(&ticking),
+        waiting: Arc::clone(&waiting),
     };
     let inbox = Inbox {
         letters: receiver,
         counters: Vec::new(),
-        ticking,
+        waiting,
     };
     (ticks, inbox)
 }
 
-impl TickSender {
+impl LoopSender {
+    /// Sends a node heartbeat, or drops it if too many are waiting.
+    pub fn deliver(&self, from: NodeId, heartbeat: &Arc<NodeHeartbeat>) {
+        if self.waiting.heartbeats.fetch_add(1, Ordering::Relaxed) < limits::PENDING_MESSAGES_MAX {
+            drop(self.letters.send(Letter::Heartbeat(from, Arc::clone(heartbeat))));
+        } else {
+            self.waiting.heartbeats.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
     /// Sends a tick, unless one is already waiting.
     pub fn tick(&self) {
-        if !self.ticking.swap(true, Ordering::Relaxed) {
+        if !self.waiting.tick.swap(true, Ordering::Relaxed) {
             // An error means that the loop has ended.
             let _ = self.letters.send(Letter::Tick);
         }
@@ -276,9 +295,12 @@ impl Inbox {
         let taken = self.letters.recv_many(letters, count).await;
         for letter in letters.iter() {
             match letter {
-                Letter::Tick => self.ticking.store(false, Ordering::Relaxed),
+                Letter::Tick => self.waiting.tick.store(false, Ordering::Relaxed),
                 Letter::Event(slot, Event::Message(_)) => {
                     self.counters[*slot].messages.fetch_sub(1, Ordering::Relaxed);
+                }
+                Letter::Heartbeat(..) => {
+                    self.waiting.heartbeats.fetch_sub(1, Ordering::Relaxed);
                 }
                 Letter::Event(..) => {}
             }

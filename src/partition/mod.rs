@@ -26,6 +26,7 @@ pub mod mailbox;
 pub mod observer;
 pub mod pending;
 pub mod room;
+pub mod sleepers;
 pub mod snapshots;
 pub mod watches;
 

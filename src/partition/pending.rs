@@ -131,6 +131,11 @@ impl Pending {
         !self.unanswered.is_empty()
     }
 
+    /// Before this time, [`Pending::expire`] has nothing to do.
+    pub fn first_deadline(&self) -> Duration {
+        self.deadlines.first().map_or(Duration::MAX, |(deadline, _)| *deadline)
+    }
+
     /// Ends the waiting of callers whose command is applied, but was not answered before their deadline. Returns those
     /// that get an interim answer, with their commands; the others get an error.
     pub fn expire(&mut self, now: Duration) -> Vec<(Bytes, Reply)> {

@@ -1,7 +1,8 @@
 //! The transfer of snapshots to followers that need log entries which the leader has already removed.
 //!
-//! The receiver requests the rows after the last key that it has stored durably, and gets one message with rows. So a
-//! slow receiver limits its own rate, and a lost message is requested again. After a restart of either side, the
+//! The receiver requests the rows after the last key that it has, and gets one message with rows. Several of
+//! them may wait for its disk. So a slow receiver limits its own rate, and a lost message is requested again.
+//! After a restart of either side, the
 //! transfer continues from the last key, as long as a leader offers the same state. Heartbeats and other partitions
 //! wait for at most one message with rows.
 //!
@@ -25,9 +26,9 @@ use bytes::Bytes;
 
 use crate::limits;
 use crate::machine::StateMachine;
-use crate::raft::{Body, Message, Position, Raft, SnapshotEnd, SnapshotRows};
+use crate::raft::{Body, Membership, Message, Position, Raft, SnapshotEnd, SnapshotRows};
 use crate::storage::StateMark;
-use crate::types::NodeId;
+use crate::types::{LogTime, NodeId};
 
 /// A step that the actor executes for a snapshot.
 pub enum Step {
@@ -76,7 +77,9 @@ struct Outgoing {
 struct Incoming {
     from: NodeId,
     at: Position,
-    /// The last key that is stored durably.
+    /// Whether this is the empty state of a removed replica, which needs no messages.
+    is_empty: bool,
+    /// The last key that was received.
     after: Bytes,
     stage: Stage,
     /// Ticks since the last rows arrived.
@@ -164,21 +167,42 @@ impl Snapshots {
         match &mut self.incoming {
             Some(incoming) if incoming.at == at => incoming.from = from,
             Some(incoming) if !incoming.is_stuck() => {}
-            _ => {
-                self.incoming = Some(Incoming {
-                    from,
-                    at,
-                    after: Bytes::new(),
-                    stage: Stage::Preparing,
-                    silent_ticks: 0,
-                    requests_this_tick: 0,
-                });
-                self.steps.push(Step::Receive(at));
-            }
+            _ => self.receive(from, at, false),
         }
     }
 
-    /// Records that all rows up to the key `after` are durable. With the last rows, `finished` has the complete state.
+    /// Replaces the state with an empty one at the entry `at`, unless a transfer makes progress.
+    pub fn receive_empty(&mut self, from: NodeId, at: Position) {
+        if self.incoming.as_ref().is_none_or(Incoming::is_stuck) {
+            self.receive(from, at, true);
+        }
+    }
+
+    fn receive(&mut self, from: NodeId, at: Position, is_empty: bool) {
+        self.incoming = Some(Incoming {
+            from,
+            at,
+            is_empty,
+            after: Bytes::new(),
+            stage: Stage::Preparing,
+            silent_ticks: 0,
+            requests_this_tick: 0,
+        });
+        self.steps.push(Step::Receive(at));
+    }
+
+    /// Ends a stalled transfer after the entries have arrived in another way.
+    pub fn abandon_if_needless(&mut self, raft: &Raft) {
+        if self
+            .incoming
+            .take_if(|incoming| incoming.is_stuck() && !raft.needs_snapshot(incoming.at))
+            .is_some()
+        {
+            self.steps.push(Step::Abandon);
+        }
+    }
+
+    /// Records that all rows up to the key `after` are being stored. `finished` has the complete, durable state.
     pub fn staged(&mut self, at: Position, after: Bytes, finished: Option<Box<Finished>>) {
         let Some(incoming) = self.incoming.as_mut().filter(|incoming| incoming.at == at) else {
             return;
@@ -262,7 +286,21 @@ impl Snapshots {
         let Stage::Requesting { requested } = &mut incoming.stage else {
             return;
         };
-        if incoming.requests_this_tick < limits::SNAPSHOT_MESSAGES_PER_TICK_MAX {
+        if incoming.is_empty {
+            let end = SnapshotEnd {
+                log_time: LogTime::default(),
+                hlc: None,
+                membership: Membership::vacated(),
+            };
+            incoming.stage = Stage::Staging;
+            self.steps.push(Step::Stage(SnapshotRows {
+                at: incoming.at,
+                after: Bytes::new(),
+                rows: Vec::new(),
+                checksum: 0,
+                end: Some(end),
+            }));
+        } else if incoming.requests_this_tick < limits::SNAPSHOT_MESSAGES_PER_TICK_MAX {
             incoming.requests_this_tick += 1;
             *requested = true;
             let body = Body::SnapshotRequest {
@@ -275,6 +313,12 @@ impl Snapshots {
 }
 
 impl Snapshots {
+    /// Whether it needs ticks.
+    #[must_use]
+    pub const fn is_active(&self) -> bool {
+        self.incoming.is_some() || self.outgoing.open.is_some()
+    }
+
     /// Handles a tick: requests missing rows again, and closes a snapshot that is not used.
     pub fn tick(&mut self) {
         self.outgoing.idle_ticks = self.outgoing.idle_ticks.saturating_add(1);

@@ -255,6 +255,12 @@ impl Watches {
         self.watchers.entry(watch.prefix).or_default().push(reply);
     }
 
+    /// Before this time, [`Watches::expire`] has nothing to do.
+    #[must_use]
+    pub const fn first_deadline(&self) -> Duration {
+        self.first_deadline
+    }
+
     /// Answers the watchers whose deadline has come, or comes soon: there were no events for them.
     pub fn expire(&mut self, now: Duration, applied: Position) {
         if now < self.first_deadline {

@@ -30,6 +30,9 @@ impl Raft {
         round: u64,
     ) {
         self.record_leader(from, round);
+        if self.membership().is_vacated() {
+            return self.send(from, Body::SnapshotWanted);
+        }
         if !self.log.matches(prev) {
             let bound = Position {
                 index: prev.index.prev(),

@@ -29,8 +29,8 @@ pub struct Leader {
     pub(super) proof: Proof,
     pub(super) reads: Reads,
     pub(super) transfer: Option<Transfer>,
-    heartbeat_elapsed: u32,
-    quorum_elapsed: u32,
+    pub(super) heartbeat_elapsed: u32,
+    pub(super) quorum_elapsed: u32,
     /// The last index and the size of each proposal that is not committed yet.
     uncommitted: VecDeque<(Index, usize)>,
     uncommitted_bytes: usize,
@@ -273,7 +273,7 @@ impl Raft {
     }
 
     /// Records a reply in this term, which proves that the sender still follows this leader.
-    fn record_reply(&mut self, from: NodeId, round: u64) -> Option<&mut Progress> {
+    pub(super) fn record_reply(&mut self, from: NodeId, round: u64) -> Option<&mut Progress> {
         let (leader, _) = self.leader_and_log()?;
         let progress = leader.progress.get_mut(&from)?;
         progress.active = true;
@@ -311,7 +311,7 @@ impl Raft {
     /// Updates the index up to which all replicas may compact their logs: the entries that all live followers have
     /// durably. A follower is live if it has replied within two election timeouts. Others may need a snapshot when they
     /// return.
-    fn note_held_by_live(&mut self) {
+    pub(super) fn note_held_by_live(&mut self) {
         let silent_ticks_max = 2 * self.config.election_ticks;
         let own = self.log.durable().min(self.log.commit());
         let Some((leader, _)) = self.leader_and_log() else {

@@ -18,7 +18,7 @@ use std::fmt;
 use crate::config::PRIORITY_DEFAULT;
 use crate::limits;
 use crate::raft::quorum::{Quorum, Tally};
-use crate::types::{NodeId, PartitionId};
+use crate::types::{Index, NodeId};
 
 pub use codec::{MembershipError, is_membership};
 
@@ -51,7 +51,7 @@ pub enum Standing {
 /// - It has at most [`limits::NODES_MAX`] members.
 /// - A joint membership has old and new voters; others have no old voters.
 /// - `revision` never decreases from one membership to the next.
-/// - It is empty only on a node that waits to be added: such a node starts no elections.
+/// - It is empty only on a node that has no replica: such a node starts no elections.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Membership {
     members: BTreeMap<NodeId, Member>,
@@ -78,6 +78,13 @@ pub enum Change {
         /// The node.
         node: NodeId,
     },
+    /// Makes a learner a voter and removes another voter, in one step.
+    Replace {
+        /// The voter.
+        old: NodeId,
+        /// The learner.
+        new: NodeId,
+    },
     /// Removes a node.
     Remove {
         /// The node.
@@ -101,6 +108,7 @@ impl fmt::Display for Change {
         match self {
             Self::AddLearner { node, address, .. } => write!(f, "add node {node} at {address}"),
             Self::Promote { node } => write!(f, "give node {node} a vote"),
+            Self::Replace { old, new } => write!(f, "move from node {old} to node {new}"),
             Self::Remove { node } => write!(f, "remove node {node}"),
             Self::Update { node, address, .. } => write!(f, "note that node {node} is at {address}"),
             Self::Confirm => f.write_str("confirm the members"),
@@ -160,18 +168,56 @@ impl Membership {
         Self::new(members, false, 0)
     }
 
-    /// A membership with only `node`, for use after all other members were permanently lost. `None` if `node` is not a
-    /// voter.
+    /// The membership of a replica that was removed, and has deleted its state.
+    ///
+    /// It keeps its term, its vote and the position of its last entry. An outdated candidate may still count it as a
+    /// voter, and with an empty log it would help to elect a leader without the committed entries.
     #[must_use]
-    pub fn survived_by(&self, node: NodeId) -> Option<Self> {
-        let member = self.members.get(&node)?;
-        let alone = Member {
-            is_voter: true,
-            is_outgoing: false,
-            ..member.clone()
-        };
-        let members = BTreeMap::from([(node, alone)]);
-        self.has_vote(node).then(|| Self::new(members, false, self.revision))
+    pub fn vacated() -> Self {
+        Self::new(BTreeMap::new(), false, u64::MAX)
+    }
+
+    /// Whether this is [`Membership::vacated`].
+    #[must_use]
+    pub const fn is_vacated(&self) -> bool {
+        self.revision == u64::MAX
+    }
+
+    /// Whether a replica with this membership, whose log ends at `last`, has members or entries and has not deleted
+    /// them.
+    #[must_use]
+    pub fn has_state(&self, last: Index) -> bool {
+        !self.members.is_empty() || last > Index(0) && !self.is_vacated()
+    }
+
+    /// The same with only these voters. The other members become learners if `keeps_others`, or are left out.
+    #[must_use]
+    pub fn with_voters(&self, voters: &[NodeId], keeps_others: bool) -> Self {
+        let kept = self
+            .members
+            .iter()
+            .filter(|(node, _)| keeps_others || voters.contains(node));
+        let kept = kept.map(|(node, member)| {
+            (
+                *node,
+                Member {
+                    is_voter: voters.contains(node),
+                    ..member.clone()
+                },
+            )
+        });
+        Self::new(kept.collect(), false, self.revision)
+    }
+
+    /// A membership with only `node`, for use after all other members were permanently lost. Cluster maps
+    /// before `revision` do not change it.
+    #[must_use]
+    pub fn survived_by(&self, node: NodeId, revision: u64) -> Self {
+        let address = self.members.get(&node).map_or("unknown", |member| &member.address);
+        Self {
+            revision,
+            ..Self::of_voters([(node, address.to_owned())])
+        }
     }
 
     fn new(members: BTreeMap<NodeId, Member>, is_joint: bool, revision: u64) -> Self {
@@ -245,16 +291,6 @@ impl Membership {
             .map(|(node, _)| *node)
     }
 
-    /// The voter that should lead `partition` if possible: one of those with the highest priority, in turn for
-    /// consecutive partitions.
-    #[must_use]
-    pub fn preferred_leader(&self, partition: PartitionId) -> Option<NodeId> {
-        let voters = || self.members.iter().filter(|(_, member)| member.is_voter);
-        let highest = voters().map(|(_, member)| member.priority).max()?;
-        let candidates: Vec<_> = voters().filter(|(_, member)| member.priority == highest).collect();
-        Some(*candidates[partition.0 as usize % candidates.len()].0)
-    }
-
     /// The greatest value that each required majority has reached, if `value` returns the value of a voter.
     ///
     /// # Panics
@@ -307,6 +343,10 @@ impl Membership {
                 priority,
             } => self.after_adding(*node, address, *priority),
             Change::Promote { node } => self.after_promoting(*node),
+            Change::Replace { old, new } => match self.standing(*new) {
+                Some(_) => Ok(Some(self.joint_with(&[(*old, false), (*new, true)]))),
+                None => Err(ChangeError::NotMember(*new)),
+            },
             Change::Remove { node } => self.after_removing(*node),
             Change::Update {
                 node,
@@ -340,7 +380,7 @@ impl Membership {
     fn after_promoting(&self, node: NodeId) -> Result<Option<Self>, ChangeError> {
         match self.standing(node).ok_or(ChangeError::NotMember(node))? {
             Standing::Voter => Ok(None),
-            _ => Ok(Some(self.joint_with(node, true))),
+            _ => Ok(Some(self.joint_with(&[(node, true)]))),
         }
     }
 
@@ -348,7 +388,7 @@ impl Membership {
         match self.standing(node) {
             None => Ok(None),
             Some(Standing::Voter) if self.is_alone(node) => Err(ChangeError::LastVoter(node)),
-            Some(Standing::Voter) => Ok(Some(self.joint_with(node, false))),
+            Some(Standing::Voter) => Ok(Some(self.joint_with(&[(node, false)]))),
             Some(_) => {
                 let mut members = self.members.clone();
                 members.remove(&node);
@@ -389,12 +429,12 @@ impl Membership {
         }
     }
 
-    /// The joint membership for a change in which `node` becomes a voter or loses its vote.
-    fn joint_with(&self, node: NodeId, is_voter: bool) -> Self {
+    /// The joint membership for a change in which these nodes get or lose their votes.
+    fn joint_with(&self, votes: &[(NodeId, bool)]) -> Self {
         let mut members = self.members.clone();
         for (id, member) in &mut members {
             member.is_outgoing = member.is_voter;
-            if *id == node {
+            if let Some(&(_, is_voter)) = votes.iter().find(|(node, _)| node == id) {
                 member.is_voter = is_voter;
             }
         }

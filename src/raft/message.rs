@@ -2,11 +2,13 @@
 //!
 //! There is one variant for each message of the protocol. [`crate::wire`] encodes them.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use crate::hlc::Hlc;
 use crate::raft::membership::Membership;
-use crate::types::{Index, LogTime, NodeId, Term};
+use crate::types::{Index, LogTime, NodeId, PartitionId, Term};
 
 /// One entry of the log. An empty payload is the first entry of a leader's term; a payload that begins with a zero byte
 /// is a [`Membership`].
@@ -183,4 +185,41 @@ pub enum Body {
     },
     /// Rows of a snapshot. Raft itself does not process this message.
     SnapshotRows(Box<SnapshotRows>),
+    /// The reply of a [vacated](Membership::vacated) replica to an append: it has no state to apply entries to.
+    SnapshotWanted,
+    /// Asks the leader whether it has removed the sender. Raft itself does not process this message.
+    VacateRequest,
+    /// The receiver is not a member, and may delete its state. Raft itself processes only the term.
+    Removed {
+        /// A committed entry at which the receiver is not a member.
+        at: Position,
+    },
+    /// A message for all replicas of the receiving node. Its partition and its term have no meaning.
+    NodeHeartbeat(Arc<NodeHeartbeat>),
+}
+
+/// The heartbeats of many partitions, and the replies to such heartbeats.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeHeartbeat {
+    /// Whether the sender cannot store entries. It then counts as down for placements.
+    pub disk_hangs: bool,
+    /// The partitions that the sender leads, also those of which the receiver has no replica.
+    pub led: Arc<[Leadership]>,
+    /// The partitions in which the sender follows the receiver, with their terms.
+    pub followed: Vec<(PartitionId, Term)>,
+}
+
+/// What a leader that serves requests says about its partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Leadership {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The last committed entry. Its term is the term of the leader.
+    pub commit: Position,
+    /// As in [`Body::Heartbeat`].
+    pub compact: Index,
+    /// The revision of the last placement that the committed members have matched.
+    pub placed: u64,
+    /// The number of requests since the start of the leader's node.
+    pub requests: u64,
 }

@@ -20,6 +20,7 @@
 //!   change may start.
 //! - **Snapshots** (section 7): [`snapshot`]. A follower that needs compacted entries gets an offer of the state
 //!   instead.
+//! - **Idle replicas**: [`sleep`]. They need no ticks, and share one heartbeat for each pair of nodes.
 //! - **Check-quorum**: a leader steps down if a majority does not reply, or if its own disk hangs while others work.
 //! - **Slow disks and networks**: [`election_timeout`]. The election timeout grows while elections fail or syncs are
 //!   slow.
@@ -49,12 +50,13 @@ pub mod ready;
 pub mod reconfigure;
 pub mod replica;
 mod sizes;
+pub mod sleep;
 pub mod snapshot;
 pub mod transfer;
 
 pub use log::{DurableLog, EntryReader};
 pub use membership::{Change, ChangeError, Member, Membership, Standing, is_membership};
-pub use message::{Body, Entry, HardState, Message, Position, SnapshotEnd, SnapshotRows};
+pub use message::{Body, Entry, HardState, Leadership, Message, NodeHeartbeat, Position, SnapshotEnd, SnapshotRows};
 pub use ready::{Conflict, Persist, ReadState, Ready, Role, RoleChange};
 pub use reconfigure::{FollowerStatus, Missing, ReconfigureError};
 pub use replica::{Config, ProposeError, Raft};

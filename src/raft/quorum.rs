@@ -63,6 +63,13 @@ impl Quorum {
     /// The greatest value that a majority has reached, if `value` returns the value of a voter.
     #[must_use]
     pub fn reached<T: Ord + Copy>(&self, value: impl Fn(NodeId) -> T) -> T {
+        // The usual case needs no allocation: the median of three.
+        if let [a, b, c] = self.voters[..]
+            && self.majority() == 2
+        {
+            let (a, b) = (value(a), value(b));
+            return value(c).clamp(a.min(b), a.max(b));
+        }
         let mut values: Vec<T> = self.voters.iter().map(|voter| value(*voter)).collect();
         values.sort_unstable_by(|a, b| b.cmp(a));
         values[self.majority() - 1]

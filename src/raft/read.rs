@@ -29,6 +29,11 @@ struct Waiting {
 }
 
 impl Reads {
+    /// Whether no read waits.
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
     /// The number of the latest round.
     pub const fn round(&self) -> u64 {
         self.round

@@ -41,6 +41,11 @@ impl Proof {
         Self { entry, age_ticks: 0 }
     }
 
+    /// A leader that sleeps does not count ticks.
+    pub(super) const fn expire(&mut self) {
+        self.age_ticks = u32::MAX;
+    }
+
     pub(super) const fn tick(&mut self) {
         self.age_ticks = self.age_ticks.saturating_add(1);
     }
@@ -171,7 +176,7 @@ impl Raft {
             return Ok(None);
         };
         let added = match change {
-            Change::Promote { node } => Some(*node),
+            Change::Promote { node } | Change::Replace { new: node, .. } => Some(*node),
             _ => None,
         };
         if let Some(node) = added {
@@ -208,7 +213,8 @@ impl Raft {
                 None => ReconfigureError::NoMajority(missing),
             });
         }
-        if ready < needed || added.is_some_and(|node| self.health(node) != Health::Ready) {
+        // A slow new voter is better than none, unless each commit would need it.
+        if ready < needed || others < majority && added.is_some_and(|node| self.health(node) != Health::Ready) {
             self.renew_proof();
             return Err(ReconfigureError::NotHeardYet);
         }
@@ -274,7 +280,7 @@ impl Raft {
         };
         let matched = leader.progress.get(&node).map_or(Index(0), Progress::matched);
         let entries = self.log.last().index.0.saturating_sub(matched.0);
-        let is_missing = matches!(self.health(node), Health::Silent | Health::Behind);
+        let is_missing = self.health(node) == Health::Silent || matched < self.log.memberships().newest_index();
         if is_missing || entries > limits::CAUGHT_UP_ENTRIES_MAX || matched == Index(0) {
             return Err(ReconfigureError::CatchingUp { node, entries });
         }

@@ -278,8 +278,10 @@ impl Raft {
             Body::HeartbeatResponse { round } => self.handle_heartbeat_response(from, round),
             Body::TimeoutNow { .. } => self.handle_timeout_now(from),
             Body::Snapshot { at } => self.handle_snapshot(from, at),
+            Body::SnapshotWanted => self.handle_snapshot_wanted(from),
             // The caller of this module handles these messages.
             Body::SnapshotRequest { .. } | Body::SnapshotRows(_) => {}
+            Body::VacateRequest | Body::Removed { .. } | Body::NodeHeartbeat(_) => {}
         }
     }
 

@@ -35,10 +35,24 @@ impl Raft {
         self.record_leader(from, 0);
         if self.needs_snapshot(at) {
             self.offered = Some((from, at));
-        } else {
+        } else if !self.membership().is_vacated() {
             self.match_leader(at.index);
             self.log.commit_to(at.index);
         }
+    }
+
+    /// Handles the reply of a follower that has deleted its state, and is a member again.
+    pub(super) fn handle_snapshot_wanted(&mut self, from: NodeId) {
+        if let Some(progress) = self.record_reply(from, 0) {
+            progress.lacks_compacted();
+            self.behind.push(from);
+        }
+    }
+
+    /// As [`Membership::has_state`].
+    #[must_use]
+    pub fn has_state(&self) -> bool {
+        self.membership().has_state(self.log.last().index)
     }
 
     /// Whether this replica needs a snapshot up to `at`, which is a committed entry.
@@ -63,6 +77,9 @@ impl Raft {
         );
         self.log.install(at, membership);
         self.check_installed(at);
+        if self.membership().is_vacated() {
+            self.become_follower(self.term(), None);
+        }
         if self.leader.is_some() {
             self.match_leader(at.index);
         }

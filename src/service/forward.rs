@@ -9,9 +9,7 @@
 //! - A command is sent again only after a definite refusal, so it takes effect at most once. After a lost attempt, the
 //!   result is `Unknown`. Only the client knows whether it may repeat the command.
 
-mod claims;
-
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -27,7 +25,6 @@ use crate::limits;
 use crate::lock::{Command, Outcome, Request};
 use crate::node::NodeHandle;
 use crate::types::{ClusterId, NodeId, PartitionId};
-use claims::Claims;
 
 /// The timeout of a request whose client has none.
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -52,7 +49,6 @@ struct Inner {
     peers: Arc<dyn Caller>,
     clock: Arc<dyn Clock>,
     spawn: Arc<dyn Spawn>,
-    claims: Mutex<Claims>,
     /// Requests that wait for locks or events have limits of their own. Otherwise they could block the requests that
     /// renew and free the locks.
     in_flight: Semaphore,
@@ -69,7 +65,6 @@ impl Forwarder {
             peers,
             clock,
             spawn,
-            claims: Mutex::default(),
             in_flight: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
             waiting: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
             watching: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
@@ -148,7 +143,7 @@ impl Forwarder {
         let cluster = cluster.ok_or_else(|| self.no_leader(partition))?;
         let (mut hint, mut pause) = (None, PAUSE_MIN);
         loop {
-            if let Some(leader) = hint.take().or_else(|| self.find_leader(partition)) {
+            if let Some(leader) = hint.take().or_else(|| self.node().leader(partition)) {
                 match self.attempt(leader, cluster, request, self.left(deadline)).await {
                     Err(RequestError::NotLeader(refusal)) => hint = refusal.leader.map(|leader| leader.node),
                     Err(RequestError::Unknown(_)) if !matches!(request, Request::Command(_)) => {}
@@ -204,40 +199,12 @@ impl Forwarder {
         })
     }
 
-    /// The leader that the replica of this node follows. If there is no replica, or it knows no leader: the node that
-    /// says that it leads.
-    fn find_leader(&self, partition: PartitionId) -> Option<NodeId> {
-        self.node().leader(partition).or_else(|| {
-            if self.claims().try_start_refresh(self.now()) {
-                self.request_claims();
-            }
-            self.claims().leader(partition, self.now())
-        })
-    }
-
-    /// Asks all other nodes in the background which partitions they lead.
-    fn request_claims(&self) {
-        let map = self.node().map();
-        let others = map.nodes.keys().filter(|node| **node != self.node().id());
-        for address in others.filter_map(|node| self.node().peer_address(*node)) {
-            let (forwarder, status) = (self.clone(), self.0.peers.status(&address, ADMIN_TIMEOUT));
-            let learn = async move {
-                if let Ok(status) = status.await
-                    && Some(status.cluster_id) == forwarder.node().cluster()
-                {
-                    forwarder.claims().add(&status, forwarder.now());
-                }
-            };
-            self.0.spawn.spawn("find leaders", Box::pin(learn));
-        }
-    }
-
-    /// The client address of the leader of a partition, if that is known and another node. If not, this may start to
-    /// ask the other nodes.
+    /// The client address of the leader of a partition, if that is known and another node.
     #[must_use]
     pub fn leader_address(&self, partition: PartitionId) -> Option<String> {
         let leader = self
-            .find_leader(partition)
+            .node()
+            .leader(partition)
             .filter(|leader| *leader != self.node().id())?;
         self.node().client_address(leader)
     }
@@ -274,10 +241,6 @@ impl Forwarder {
 
     fn node(&self) -> &NodeHandle {
         self.0.own.node()
-    }
-
-    fn claims(&self) -> MutexGuard<'_, Claims> {
-        self.0.claims.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn now(&self) -> Duration {

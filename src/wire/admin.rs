@@ -66,6 +66,8 @@ pub fn encode_removal(node: NodeId, step: RemovalStep) -> pb::RemoveNodeRequest 
         RemovalStep::Check(partition) => (Step::Check, partition),
         RemovalStep::Begin => (Step::Begin, PartitionId(0)),
         RemovalStep::Watch => (Step::Watch, PartitionId(0)),
+        RemovalStep::Drain => (Step::Drain, PartitionId(0)),
+        RemovalStep::WatchDrain => (Step::WatchDrain, PartitionId(0)),
         RemovalStep::Cancel => (Step::Cancel, PartitionId(0)),
     };
     pb::RemoveNodeRequest {
@@ -89,6 +91,8 @@ pub fn decode_removal(request: pb::RemoveNodeRequest) -> Result<AdminRequest, De
         Step::Check => RemovalStep::Check(PartitionId(request.partition)),
         Step::Begin => RemovalStep::Begin,
         Step::Watch => RemovalStep::Watch,
+        Step::Drain => RemovalStep::Drain,
+        Step::WatchDrain => RemovalStep::WatchDrain,
         Step::Cancel => RemovalStep::Cancel,
     };
     Ok(AdminRequest::Remove(NodeId(request.node_id), step))

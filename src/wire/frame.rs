@@ -9,7 +9,9 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::message::{counter, decode_message, encode_message};
+use super::placement::{decode_replication, decode_zone, encode_replication};
 use super::reader::Fields;
+use super::writer::nested;
 use super::{DecodeError, check_limit, pb};
 use crate::hlc::Hlc;
 use crate::limits;
@@ -20,8 +22,11 @@ use crate::types::{ClusterId, FeatureLevel, Incarnation, NodeId, PartitionId, Pa
 pub use super::message::message_bytes_max;
 
 /// The maximum size of a header in a frame.
-pub const HEADER_BYTES_MAX: usize =
-    2 * limits::ADDRESS_BYTES_MAX + limits::EARLIER_LIVES_MAX * LIFE_BYTES + GREETING_BYTES_MAX + 160;
+pub const HEADER_BYTES_MAX: usize = 2 * limits::ADDRESS_BYTES_MAX
+    + limits::EARLIER_LIVES_MAX * LIFE_BYTES
+    + GREETING_BYTES_MAX
+    + limits::ZONE_BYTES_MAX
+    + 176;
 /// The size of an earlier incarnation: two numbers.
 const LIFE_BYTES: usize = 16;
 
@@ -101,14 +106,6 @@ pub fn cluster_hash(name: &str) -> u64 {
 /// using [`message_bytes_max`] and [`HEADER_BYTES_MAX`], [`limits::FRAME_BYTES_MAX`].
 #[must_use]
 pub fn encode_frame(header: &FrameHeader, messages: &[(PartitionId, Message)]) -> Bytes {
-    let encode = |(partition, message): &(PartitionId, Message)| {
-        debug_assert_eq!(
-            (message.from, message.to),
-            (header.from, header.to),
-            "one pair of nodes"
-        );
-        encode_message(*partition, message)
-    };
     let frame = pb::Frame {
         cluster: header.cluster_name_hash,
         from: header.from.0,
@@ -128,14 +125,27 @@ pub fn encode_frame(header: &FrameHeader, messages: &[(PartitionId, Message)]) -
         sequence: header.sequence,
         client_address: header.node.client_address.clone(),
         peer_address: header.node.peer_address.clone(),
-        messages: messages.iter().map(encode).collect(),
+        messages: Vec::new(),
         hlc: header.hlc.0,
         cluster_id: header.cluster_id.0,
         greeting: header.greeting.as_ref().map(encode_greeting),
         priority: header.node.priority.into(),
         level: header.node.level.0,
+        zone: header.node.zone.clone(),
+        replication: encode_replication(header.node.replication),
     };
-    frame.encode_to_vec().into()
+    let bytes_max: usize = messages.iter().map(|(_, message)| message_bytes_max(message)).sum();
+    let mut out = Vec::with_capacity(frame.encoded_len() + bytes_max);
+    frame.encode_raw(&mut out);
+    for (partition, message) in messages {
+        debug_assert_eq!(
+            (message.from, message.to),
+            (header.from, header.to),
+            "one pair of nodes"
+        );
+        nested(&mut out, 8, |out| encode_message(out, *partition, message));
+    }
+    out.into()
 }
 
 fn encode_greeting(greeting: &Greeting) -> pb::Greeting {
@@ -211,6 +221,8 @@ fn decode_header(bytes: &[u8]) -> Result<FrameHeader, DecodeError> {
             18 => header.is_suspended = field.varint()? != 0,
             19 => header.accepted.incarnation = Incarnation(counter("an incarnation", field)?),
             20 => header.accepted.sequence = counter("a sequence number", field)?,
+            21 => header.node.zone = decode_zone(field)?,
+            22 => header.node.replication = decode_replication(field)?,
             13 => header.greeting = Some(decode_greeting(field.bytes()?)?),
             14 => {
                 let priority = check_limit("the priority of a node", field.varint()?, u8::MAX.into())?;

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message as _;
 
+use super::message::decode_partition;
+use super::placement::{self, decode_replication, decode_zone, encode_replication};
 use super::reader::{Field, Fields};
 use super::{DecodeError, check_limit, pb};
 use crate::limits;
@@ -27,10 +29,12 @@ pub fn encode_node(id: NodeId, node: &MapNode) -> pb::MapNode {
         priority: node.priority.into(),
         level: node.level.0,
         leaving_since: 0,
+        zone: node.zone.clone(),
+        replication: encode_replication(node.replication),
     }
 }
 
-/// Encodes a map.
+/// Encodes a map without its placements.
 #[must_use]
 pub fn encode_map(map: &ClusterMap) -> Bytes {
     let node = |(id, node): (&NodeId, &MapNode)| pb::MapNode {
@@ -49,11 +53,13 @@ pub fn encode_map(map: &ClusterMap) -> Bytes {
         partitions: map.partitions,
         nodes: map.nodes.iter().map(node).collect(),
         given: map.given.ranges().iter().map(range).collect(),
+        draining: placement::encode_nodes(&map.draining),
+        replication: encode_replication(Some(map.replication)),
     };
     map.encode_to_vec().into()
 }
 
-/// Decodes a map.
+/// Decodes a map without its placements.
 ///
 /// # Errors
 /// [`DecodeError`] if the bytes are not a map, or if a value is above its limit.
@@ -79,6 +85,8 @@ pub fn decode_map(bytes: &[u8]) -> Result<ClusterMap, DecodeError> {
                 ));
             }
             7 => ranges.push(decode_range(field.message()?)?),
+            8 => map.draining = placement::numbers(field)?.map(NodeId).collect(),
+            9 => map.replication = decode_replication(field)?.unwrap_or_default(),
             _ => {}
         }
     }
@@ -123,6 +131,20 @@ pub fn encode_map_command(command: &MapCommand) -> Bytes {
             ..of_kind(Command::Update)
         },
         MapCommand::Remove { id } => of_node(Command::Remove, *id),
+        MapCommand::Drain { id } => of_node(Command::Drain, *id),
+        MapCommand::Place {
+            revision,
+            moved,
+            voters,
+        } => pb::MapCommand {
+            since: *revision,
+            moved: moved.iter().map(|partition| partition.0).collect(),
+            placements: voters
+                .iter()
+                .map(|(partition, voters)| placement::encode_voters(*partition, voters))
+                .collect(),
+            ..of_kind(Command::Place)
+        },
         MapCommand::Keep { id } => of_node(Command::Keep, *id),
         MapCommand::Forget { id, since } => pb::MapCommand {
             since: *since,
@@ -146,6 +168,7 @@ pub fn encode_map_command(command: &MapCommand) -> Bytes {
 /// [`DecodeError`] if the bytes are not a command, or if a value is above its limit.
 pub fn decode_map_command(bytes: &[u8]) -> Result<MapCommand, DecodeError> {
     let (mut kind, mut id, mut nodes) = (0, NodeId(0), Nodes::default());
+    let (mut moved, mut voters) = (Vec::new(), Vec::new());
     let (mut founded, mut predecessor, mut count, mut since, mut level) = (ClusterId(0), None, 0, 0, FeatureLevel(0));
     let mut fields = Fields::of(bytes);
     while let Some(field) = fields.read()? {
@@ -158,6 +181,12 @@ pub fn decode_map_command(bytes: &[u8]) -> Result<MapCommand, DecodeError> {
             6 => count = partitions(field)?,
             7 => since = field.varint()?,
             8 => level = FeatureLevel(number("a feature level", field)?),
+            9 => {
+                moved = placement::numbers(field)?
+                    .map(decode_partition)
+                    .collect::<Result<_, _>>()?
+            }
+            10 => voters.push(placement::decode(field).map(|(partition, placement)| (partition, placement.voters))?),
             _ => {}
         }
     }
@@ -181,6 +210,12 @@ pub fn decode_map_command(bytes: &[u8]) -> Result<MapCommand, DecodeError> {
             MapCommand::Update { id, node }
         }
         Command::Remove => MapCommand::Remove { id: named(id)? },
+        Command::Drain => MapCommand::Drain { id: named(id)? },
+        Command::Place => MapCommand::Place {
+            revision: since,
+            moved,
+            voters,
+        },
         Command::Keep => MapCommand::Keep { id: named(id)? },
         Command::Forget => MapCommand::Forget { id: named(id)?, since },
         Command::Recover => MapCommand::Recover {
@@ -248,6 +283,8 @@ fn decode_node(mut fields: Fields<'_>) -> Result<(NodeId, MapNode, u64), DecodeE
             }
             7 => node.level = FeatureLevel(number("a feature level", field)?),
             8 => leaving_since = field.varint()?,
+            9 => node.zone = decode_zone(field)?,
+            10 => node.replication = decode_replication(field)?,
             _ => {}
         }
     }

@@ -11,7 +11,8 @@ use bytes::Bytes;
 
 use super::frame::FrameHeader;
 use super::reader::{Field, Fields};
-use super::{DecodeError, check_limit, pb, snapshot};
+use super::writer::{Value, append, nested};
+use super::{DecodeError, check_limit, heartbeat, pb, snapshot};
 use crate::limits;
 use crate::raft::{Body, Entry, Message, Position, is_membership};
 use crate::types::{Index, PartitionId, Term};
@@ -30,22 +31,27 @@ pub fn message_bytes_max(message: &Message) -> usize {
         Body::Append { entries, .. } => entries.iter().map(of_entry).sum(),
         Body::SnapshotRequest { after, .. } => after.len(),
         Body::SnapshotRows(rows) => snapshot::rows_bytes_max(rows),
+        Body::NodeHeartbeat(said) => heartbeat::bytes_max(said),
         _ => 0,
     };
     MESSAGE_OVERHEAD_BYTES_MAX + content
 }
 
-pub(super) fn encode_message(partition: PartitionId, message: &Message) -> pb::PartitionMessage {
-    pb::PartitionMessage {
-        partition: partition.0,
-        term: message.term.0,
-        body: Some(encode_body(&message.body)),
-    }
+pub(super) fn encode_message(out: &mut Vec<u8>, partition: PartitionId, message: &Message) {
+    append(
+        out,
+        &[
+            (1, Value::Varint(partition.0.into())),
+            (2, Value::Varint(message.term.0)),
+        ],
+    );
+    encode_body(out, &message.body);
 }
 
-fn encode_body(body: &Body) -> PbBody {
+/// The frequent kinds are written by hand.
+fn encode_body(out: &mut Vec<u8>, body: &Body) {
     let position = encode_position;
-    match *body {
+    let rare = match *body {
         Body::PreVote { last } => PbBody::PreVote(pb::PreVote { last: position(last) }),
         Body::PreVoteResponse { granted } => PbBody::PreVoteResponse(pb::PreVoteResponse { granted }),
         Body::Vote { last, transfer } => PbBody::Vote(pb::Vote {
@@ -58,16 +64,8 @@ fn encode_body(body: &Body) -> PbBody {
             ref entries,
             commit,
             round,
-        } => PbBody::Append(pb::Append {
-            prev: position(prev),
-            commit: commit.0,
-            round,
-            entries: encode_entries(prev.index, entries),
-        }),
-        Body::AppendResponse { matched, round } => PbBody::AppendResponse(pb::AppendResponse {
-            matched: matched.0,
-            round,
-        }),
+        } => return nested(out, 7, |out| encode_append(out, prev, entries, commit, round)),
+        Body::AppendResponse { matched, round } => return encode_pair(out, 8, matched.0, round),
         Body::AppendRejected { prev, hint, round } => PbBody::AppendRejected(pb::AppendRejected {
             prev: prev.0,
             round,
@@ -83,7 +81,15 @@ fn encode_body(body: &Body) -> PbBody {
         Body::Snapshot { at } => snapshot::encode_snapshot(at),
         Body::SnapshotRequest { at, ref after } => snapshot::encode_request(at, after),
         Body::SnapshotRows(ref rows) => snapshot::encode_rows(rows),
-    }
+        Body::SnapshotWanted => PbBody::SnapshotWanted(pb::SnapshotWanted {}),
+        Body::VacateRequest => PbBody::VacateRequest(pb::VacateRequest {}),
+        Body::Removed { at } => PbBody::Removed(pb::Removed {
+            term: at.term.0,
+            index: at.index.0,
+        }),
+        Body::NodeHeartbeat(ref said) => return nested(out, 19, |out| heartbeat::encode(out, said)),
+    };
+    rare.encode(out);
 }
 
 pub(super) const fn encode_position(position: Position) -> Option<pb::Position> {
@@ -93,16 +99,24 @@ pub(super) const fn encode_position(position: Position) -> Option<pb::Position> 
     })
 }
 
-fn encode_entries(mut prev: Index, entries: &[Entry]) -> Vec<pb::Entry> {
-    let encode = |entry: &Entry| {
-        assert_eq!(entry.index, prev.next(), "the entries of an append are consecutive");
-        prev = entry.index;
-        pb::Entry {
-            term: entry.term.0,
-            payload: entry.payload.clone(),
-        }
-    };
-    entries.iter().map(encode).collect()
+fn encode_append(out: &mut Vec<u8>, prev: Position, entries: &[Entry], commit: Index, round: u64) {
+    encode_pair(out, 1, prev.term.0, prev.index.0);
+    append(out, &[(2, Value::Varint(commit.0)), (3, Value::Varint(round))]);
+    for (index, entry) in (prev.index.0 + 1..).zip(entries) {
+        assert_eq!(entry.index.0, index, "the entries of an append are consecutive");
+        nested(out, 4, |out| {
+            append(
+                out,
+                &[(1, Value::Varint(entry.term.0)), (2, Value::Bytes(&entry.payload))],
+            )
+        });
+    }
+}
+
+fn encode_pair(out: &mut Vec<u8>, number: u32, first: u64, second: u64) {
+    nested(out, number, |out| {
+        append(out, &[(1, Value::Varint(first)), (2, Value::Varint(second))])
+    });
 }
 
 /// Decodes a message of the frame with this header.
@@ -113,12 +127,10 @@ pub(super) fn decode_message(header: &FrameHeader, bytes: &[u8]) -> Result<(Part
         match field.number {
             1 => partition = field.varint()?,
             2 => term = counter("a term", field)?,
-            3..=15 => body = Some(field),
+            3..=19 => body = Some(field),
             _ => {}
         }
     }
-    // The id of the system partition is one above that of the last lock partition.
-    check_limit("a partition", partition, limits::PARTITIONS_MAX.into())?;
     let term = Term(term);
     let message = Message {
         from: header.from,
@@ -126,8 +138,13 @@ pub(super) fn decode_message(header: &FrameHeader, bytes: &[u8]) -> Result<(Part
         term,
         body: decode_body(body.ok_or(DecodeError::Missing("the body of a message"))?, term)?,
     };
-    let partition = u32::try_from(partition).expect("checked against a u32");
-    Ok((PartitionId(partition), message))
+    Ok((decode_partition(partition)?, message))
+}
+
+pub(super) fn decode_partition(number: u64) -> Result<PartitionId, DecodeError> {
+    // The id of the system partition is one above that of the last lock partition.
+    check_limit("a partition", number, limits::PARTITIONS_MAX.into())?;
+    Ok(PartitionId(u32::try_from(number).expect("checked against a u32")))
 }
 
 fn decode_body(field: Field<'_>, term: Term) -> Result<Body, DecodeError> {
@@ -161,6 +178,13 @@ fn decode_body(field: Field<'_>, term: Term) -> Result<Body, DecodeError> {
         13 => snapshot::decode_snapshot(fields)?,
         14 => snapshot::decode_request(fields)?,
         15 => snapshot::decode_rows(fields)?,
+        16 => Body::SnapshotWanted,
+        17 => Body::VacateRequest,
+        18 => match decode_position(field)? {
+            at if at.term <= term => Body::Removed { at },
+            _ => return Err(DecodeError::Inconsistent("a removal has a later term than its message")),
+        },
+        19 => Body::NodeHeartbeat(heartbeat::decode(fields)?.into()),
         _ => return Err(DecodeError::Missing("the body of a message")),
     })
 }

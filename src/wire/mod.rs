@@ -11,11 +11,13 @@ pub mod admin;
 pub mod batch;
 mod failure;
 pub mod frame;
+mod heartbeat;
 #[cfg(feature = "node")]
 pub mod json;
 pub mod lock;
 pub mod map;
 mod message;
+pub mod placement;
 pub mod reader;
 mod refusal;
 pub mod reply;

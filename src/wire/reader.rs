@@ -58,6 +58,15 @@ impl<'a> Fields<'a> {
         Ok(Some(Field { number, value }))
     }
 
+    /// Reads the next number, if these bytes are a packed list.
+    ///
+    /// # Errors
+    /// [`DecodeError`] if the number is incomplete or too long.
+    #[inline(always)]
+    pub fn number(&mut self) -> Result<Option<u64>, DecodeError> {
+        (!self.rest.is_empty()).then(|| self.varint()).transpose()
+    }
+
     fn varint(&mut self) -> Result<u64, DecodeError> {
         // Most numbers have one byte.
         if let [byte @ ..0x80, rest @ ..] = self.rest {

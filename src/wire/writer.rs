@@ -34,27 +34,41 @@ impl Value<'_> {
 /// Encodes a message from the numbers and values of its fields.
 #[must_use]
 pub fn message(fields: &[(u32, Value<'_>)]) -> Bytes {
-    let fields = fields.iter().filter(|(_, value)| !value.is_default());
-    let length = fields.clone().map(|(number, value)| key_len(*number) + value.length());
-    let mut out = Vec::with_capacity(length.sum());
-    for (number, value) in fields {
+    let written = fields.iter().filter(|(_, value)| !value.is_default());
+    let mut out = Vec::with_capacity(written.map(|(number, value)| key_len(*number) + value.length()).sum());
+    append(&mut out, fields);
+    out.into()
+}
+
+/// Adds fields to a message.
+pub fn append(out: &mut Vec<u8>, fields: &[(u32, Value<'_>)]) {
+    for (number, value) in fields.iter().filter(|(_, value)| !value.is_default()) {
         match value {
             Value::Varint(value) => {
-                encode_key(*number, WireType::Varint, &mut out);
-                encode_varint(*value, &mut out);
+                encode_key(*number, WireType::Varint, out);
+                encode_varint(*value, out);
             }
             Value::Fixed64(value) => {
-                encode_key(*number, WireType::SixtyFourBit, &mut out);
+                encode_key(*number, WireType::SixtyFourBit, out);
                 out.extend_from_slice(&value.to_le_bytes());
             }
             Value::Bytes(bytes) => {
-                encode_key(*number, WireType::LengthDelimited, &mut out);
-                encode_varint(bytes.len() as u64, &mut out);
+                encode_key(*number, WireType::LengthDelimited, out);
+                encode_varint(bytes.len() as u64, out);
                 out.extend_from_slice(bytes);
             }
         }
     }
-    out.into()
+}
+
+/// Adds a field that is a message or a packed list. prost would compute its length again at each level.
+pub fn nested(out: &mut Vec<u8>, number: u32, content: impl FnOnce(&mut Vec<u8>)) {
+    encode_key(number, WireType::LengthDelimited, out);
+    let start = out.len();
+    content(out);
+    let length = out.len() - start;
+    encode_varint(length as u64, out);
+    out[start..].rotate_left(length);
 }
 
 fn encode_key(number: u32, kind: WireType, out: &mut Vec<u8>) {
@@ -62,7 +76,7 @@ fn encode_key(number: u32, kind: WireType, out: &mut Vec<u8>) {
 }
 
 /// The function of prost works for any buffer, and takes several times as long.
-fn encode_varint(mut value: u64, out: &mut Vec<u8>) {
+pub fn encode_varint(mut value: u64, out: &mut Vec<u8>) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;

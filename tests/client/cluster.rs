@@ -236,6 +236,7 @@ impl Cluster {
             peer_address: String::new(),
             priority: 1,
             is_leaving: false,
+            ..Default::default()
         };
         self.lock().members.iter().copied().map(info).collect()
     }

@@ -144,7 +144,7 @@ async fn the_directory_of_another_node_cluster_or_number_of_partitions_is_refuse
         .refuses(&["--cluster", "blue"], &["log.redb", "kapu", "blue"])
         .await;
     single
-        .refuses(&["--partitions", "16"], &["log.redb", "partitions 1,", "partitions 16"])
+        .refuses(&["--partitions", "8"], &["log.redb", "partitions 16,", "partitions 8"])
         .await;
     single.starts().await;
 }
@@ -240,9 +240,9 @@ async fn a_directory_of_a_newer_format_is_refused() {
         let database = Database::open(single.data().join("log.redb")).expect("a database that is not in use");
         let transaction = database.begin_write().expect("a transaction");
         let mut meta = transaction.open_table(META).expect("the table of identities");
-        meta.insert("format", "7").expect("a row");
+        meta.insert("format", "8").expect("a row");
         drop(meta);
         transaction.commit().expect("a commit");
     }
-    single.refuses(&[], &["log.redb", "format 7"]).await;
+    single.refuses(&[], &["log.redb", "format 8"]).await;
 }

@@ -64,6 +64,8 @@ impl Node {
 pub struct Cluster {
     nodes: Vec<Node>,
     partitions: u32,
+    /// Further flags of all nodes.
+    pub flags: Vec<&'static str>,
     directory: TempDir,
 }
 
@@ -86,6 +88,7 @@ impl Cluster {
         let mut cluster = Self {
             nodes: (1..=count).map(Node::new).collect(),
             partitions,
+            flags: Vec::new(),
             directory: tempfile::tempdir().expect("a temporary directory"),
         };
         cluster.introduce_all();
@@ -155,9 +158,9 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until `kapu node list` shows that a node votes in every partition and has caught up.
+    /// Waits until `kapu node list` shows that a node has got replicas, and has caught up.
     pub async fn settled(&mut self, id: NodeId) {
-        let what = format!("node {id} is a voter of every partition and lacks nothing");
+        let what = format!("node {id} has replicas and lacks nothing");
         until(&what, async || {
             self.check_running();
             self.is_settled(id).await.then_some(())
@@ -167,16 +170,13 @@ impl Cluster {
 
     async fn is_settled(&self, id: NodeId) -> bool {
         let row = self.row_if_up_to_date(id).await;
-        row.is_some_and(|row| row["voter"] == self.partitions)
+        row.is_some_and(|row| row["voter"] != 0 && row["moves"] == 0)
     }
 
     /// Waits until `kapu node list` shows that a node has caught up in every partition, whether it votes or not.
     pub async fn up_to_date(&self, id: NodeId) {
-        let what = format!("node {id} is a member of every partition and lacks nothing");
-        until(&what, async || {
-            let row = self.row_if_up_to_date(id).await?;
-            let count = |standing: &str| row[standing].as_u64().unwrap_or_default();
-            (count("voter") + count("learner") == u64::from(self.partitions)).then_some(())
+        until(&format!("node {id} lacks nothing"), async || {
+            self.row_if_up_to_date(id).await
         })
         .await;
     }
@@ -239,7 +239,10 @@ impl Cluster {
         let node = self.node(id);
         let mut command = kapu();
         command.args(["serve", "--node-id", &node.id.to_string(), "--listen", &node.listen]);
-        command.args(["--peer-listen", &node.peer_listen]).args(&node.origin);
+        command
+            .args(["--peer-listen", &node.peer_listen])
+            .args(&node.origin)
+            .args(&self.flags);
         command
             .args(["--partitions", &self.partitions.to_string()])
             .arg("--data-dir")
@@ -317,6 +320,17 @@ impl Cluster {
             .expect("a log file in a temporary directory");
         command.stdout(log.try_clone().expect("a file handle")).stderr(log);
         self.node_mut(id).process = Some(Process::start(&mut command));
+    }
+
+    /// Starts `count` nodes with further flags.
+    pub async fn start_with_flags(count: u64, flags: &[&'static str]) -> Self {
+        let mut cluster = Self {
+            flags: flags.to_vec(),
+            ..Self::planned(count, PARTITIONS)
+        };
+        cluster.start_all();
+        cluster.ready().await;
+        cluster
     }
 
     /// Waits until every running node answers and every partition has a leader among them.

@@ -20,8 +20,8 @@ async fn a_node_that_joins_becomes_a_voter_and_a_held_lock_keeps_its_token() {
     let new = cluster.add(4, NodeId(1));
     cluster.settled(new).await;
     let standing = |row: &serde_json::Value| (row["node"].as_u64(), row["voter"].as_u64(), row["learner"].as_u64());
-    let voter = |node| (Some(node), Some(PARTITIONS.into()), Some(0));
-    until("all four vote everywhere", async || {
+    let voter = |node| (Some(node), Some(3), Some(0));
+    until("each node has three of the twelve replicas", async || {
         let nodes = cluster.listed_nodes().await;
         let all: Vec<_> = nodes.iter().map(standing).collect();
         (all == [voter(1), voter(2), voter(3), voter(4)]).then_some(())
@@ -255,7 +255,7 @@ async fn leadership_is_handed_over_by_hand() {
 async fn a_leadership_that_cannot_be_handed_over_stays_and_the_reason_is_returned() {
     let cluster = Cluster::start(1).await;
     for (line, code, words) in [
-        (["partition", "transfer", "0", "--to", "7"], 1, "no other voter"),
+        (["partition", "transfer", "0", "--to", "7"], 1, "node 7 is not a voter"),
         (
             ["partition", "transfer", "9", "--to", "1"],
             1,
@@ -274,11 +274,11 @@ async fn a_leadership_that_cannot_be_handed_over_stays_and_the_reason_is_returne
 /// none of the members, and the members knew only its old address. Fix: with `--join` it gets their addresses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_returns_to_a_cluster_whose_other_nodes_were_all_replaced() {
-    let mut cluster = Cluster::start(4).await;
+    let mut cluster = Cluster::start_with_flags(4, &["--replication", "5"]).await;
     cluster.kill(NodeId(3));
     for id in [5, 6] {
         let id = cluster.add(id, NodeId(1));
-        cluster.settled(id).await;
+        cluster.up_to_date(id).await;
     }
     for id in [NodeId(1), NodeId(2), NodeId(4)] {
         cluster.remove(id).await;

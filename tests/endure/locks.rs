@@ -94,7 +94,7 @@ async fn check(client: &Client, taken: &[(u64, FencingToken)], phases: &Phases) 
 /// Kills the leader, and measures the time until the others grant locks. Then restarts it, and measures the time until
 /// it answers, and until it leads again.
 async fn restart_leader(cluster: &mut Cluster, client: &Client, phases: &Phases) {
-    let leader = preferred_leader(cluster).await;
+    let leader = probe_leader(cluster).await;
     let began = SystemClock.now();
     cluster.kill(leader);
     grant(client, "failover").await;
@@ -118,15 +118,12 @@ async fn restart_leader(cluster: &mut Cluster, client: &Client, phases: &Phases)
     ));
 }
 
-/// Waits until leadership has returned to the preferred leader of the probe's partition.
-async fn preferred_leader(cluster: &Cluster) -> NodeId {
-    until("the preferred node leads", async || {
+/// Waits until the probe's partition has a leader.
+async fn probe_leader(cluster: &Cluster) -> NodeId {
+    until("a node leads", async || {
         let view = cluster.view().await;
         let partition = name("probe").partition(u32::try_from(view.partitions().len()).ok()?);
-        let leader = view.leader(partition)?;
-        let mut replicas = view.replicas();
-        let (_, replica) = replicas.find(|(node, replica)| *node == leader && replica.partition == partition)?;
-        (replica.membership.preferred_leader(partition) == Some(leader)).then_some(leader)
+        view.leader(partition)
     })
     .await
 }

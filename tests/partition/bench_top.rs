@@ -9,7 +9,7 @@ use kapu::config::Keeping;
 use kapu::error::PartitionError;
 use kapu::hlc::{Hlc, HybridClock};
 use kapu::machine::{self, Outbox, RestoreError, Row, StateMachine, Ticket};
-use kapu::map::{ClusterMap, MapCommand, MapNode};
+use kapu::map::{Assignment, MapNode, Placement};
 use kapu::partition::snapshots::{Finished, Step};
 use kapu::partition::{AdminRefusal, Applied, AppliedEntry, Core, Effects, Event, Now, Reply};
 use kapu::raft::{
@@ -17,7 +17,7 @@ use kapu::raft::{
     Role, SnapshotEnd, SnapshotRows,
 };
 use kapu::storage::StateMark;
-use kapu::types::{ClusterId, Index, LogTime, NodeId, PartitionId, Term};
+use kapu::types::{Index, LogTime, NodeId, PartitionId, Term};
 
 /// So small that a follower needs a snapshot after a short absence.
 const KEEPING: Keeping = Keeping {
@@ -223,6 +223,7 @@ impl Flag {
 /// One core with its environment.
 pub struct Bench {
     pub core: Core,
+    ticks: u32,
     pub now: Duration,
     /// The current wall-clock time.
     pub wall: Duration,
@@ -290,6 +291,7 @@ impl Bench {
         let (sent, compacted, writing, stamps, told) = Default::default();
         Self {
             core,
+            ticks: 0,
             now,
             wall: Duration::from_secs(1_000_000),
             stamps,
@@ -405,8 +407,8 @@ impl Bench {
         told
     }
 
-    /// Gives the node a cluster map in which `id` is being removed.
-    pub fn learn_removal(&mut self, id: NodeId) {
+    /// Gives the node a placement with these voters, the leader first.
+    pub fn place(&mut self, voters: &[u64]) {
         let members = self.core.members().newest;
         let node = |(id, member): (&NodeId, &Member)| {
             let node = MapNode {
@@ -416,15 +418,15 @@ impl Bench {
             };
             (*id, node)
         };
-        let mut map = ClusterMap::default();
-        map.apply(&MapCommand::Found {
-            cluster: ClusterId(1),
-            predecessor: None,
-            partitions: 1,
-            nodes: members.members().iter().map(node).collect(),
-        });
-        map.apply(&MapCommand::Remove { id });
-        self.core.handle(Event::Map(Arc::new(map)));
+        let placement = Placement {
+            voters: voters.iter().copied().map(NodeId).collect(),
+            revision: 1,
+            ..Placement::default()
+        };
+        self.core.handle(Event::Assigned(Assignment {
+            placement: placement.into(),
+            nodes: Arc::new(members.members().iter().map(node).collect()),
+        }));
     }
 
     pub fn checkpoint(&mut self) -> Flag {
@@ -488,6 +490,11 @@ impl Bench {
 
     pub fn tick(&mut self) {
         self.core.handle(Event::Tick);
+        // The event loop does this.
+        self.ticks += 1;
+        if self.ticks.is_multiple_of(KEEPING.save_ticks) {
+            self.core.handle(Event::Save);
+        }
         self.flush();
     }
 

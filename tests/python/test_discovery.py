@@ -32,7 +32,7 @@ def test_multicast_needs_the_key_and_the_name_and_never_founds(tmp_path):
     with Cluster(tmp_path, ["--announce", group, *key], []) as cluster:
         cases = [key, wrong_key, [*key, "--cluster", "other"]]
         member, *strangers = [cluster.start_newcomer(*flags, join=group) for flags in cases]
-        member.logs("is a voter of every partition")
+        member.logs("is a full member")
         for stranger in strangers:
             stranger.logs("another key or another cluster name")
         assert len(member.status()["nodes"]) == 3
@@ -65,7 +65,7 @@ def test_etcd_with_tls_is_a_registry(tmp_path):
         node = cluster.start_newcomer(*tls, join=method)
         node.logs("Connection refused")
         with running(*etcd):
-            node.logs("is a voter of every partition")
+            node.logs("is a full member")
             both = poll(keys, lambda found: len(found) == 2)
             node.kill()
             # The other key is renewed, and never written again.
@@ -87,7 +87,7 @@ def test_dns_is_asked_again_for_each_attempt(tmp_path, kind):
             node.logs("Connection refused")
         records = ["--host-record=kapu.example.org,127.0.0.1", f"--srv-host=_kapu._tcp.example.org,kapu.example.org,{port}"]
         with running(*server, *records):
-            node.logs("is a voter of every partition")
+            node.logs("is a full member")
 
 
 @own_network
@@ -124,7 +124,7 @@ def test_two_networks_found_no_cluster_until_they_are_one(tmp_path):
         for side in sides:
             ip(f"link set {side} master switch")
         for node in newcomers:
-            node.logs("is a voter of every partition")
+            node.logs("is a full member")
         for side, hosts in sides.items():
             page = status(side, hosts[2], code=0).stdout
             assert all(f"10.9.0.{host}:2070" in page for host in range(1, 7)), page

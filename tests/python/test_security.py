@@ -2,6 +2,7 @@
 
 import contextlib
 import queue
+import resource
 import shutil
 import socket
 import ssl
@@ -121,9 +122,11 @@ def test_a_revocation_reaches_open_streams(secure):
 
 def test_a_node_joins_while_strangers_fill_the_ports_and_is_removed(secure):
     kapu("certs", "node", secure.certs, "node-4", "--hosts", "127.0.0.1")
-    strangers = [socket.create_connection(node.peer_address.split(":")) for node in secure.nodes for _ in range(100)]
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(most, 4096), most))
+    strangers = [socket.create_connection(node.peer_address.split(":")) for node in secure.nodes for _ in range(600)]
     new = secure.add_node(*secure.flags(4), join=f"dns:{secure.nodes[0].peer_address}")
-    new.logs("is a voter of every partition")
+    new.logs("is a full member")
     for stranger in strangers:
         stranger.close()
     assert not any("connections on this port is reached" in node.log.read_text() for node in secure.nodes)

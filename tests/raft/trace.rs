@@ -130,6 +130,8 @@ pub fn kind(body: &Body) -> &'static str {
         Body::Snapshot { .. } => "snapshot",
         Body::SnapshotRequest { .. } => "snapshot-request",
         Body::SnapshotRows(_) => "snapshot-rows",
+        Body::SnapshotWanted => "snapshot-wanted",
+        Body::VacateRequest | Body::Removed { .. } | Body::NodeHeartbeat(_) => unreachable!("Raft does not send it"),
     }
 }
 
@@ -159,7 +161,7 @@ fn text(body: &Body) -> String {
         }
         Body::HeartbeatResponse { round } => format!("{kind}{}", unless_zero("round", *round)),
         Body::Snapshot { at } => format!("{kind} {}", position(*at)),
-        Body::TimeoutNow { .. } | Body::SnapshotRequest { .. } | Body::SnapshotRows(_) => kind.to_owned(),
+        _ => kind.to_owned(),
     }
 }
 

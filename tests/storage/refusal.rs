@@ -290,8 +290,8 @@ fn another_format_is_refused_and_not_touched() {
     for (file, format, words) in [
         ("log.redb", "3", "is of format 3, of an older kapu"),
         ("state.redb", "3", "is of format 3, of an older kapu"),
-        ("log.redb", "7", "is of format 7, and this kapu"),
-        ("state.redb", "7", "is of format 7, and this kapu"),
+        ("log.redb", "8", "is of format 8, and this kapu"),
+        ("state.redb", "8", "is of format 8, and this kapu"),
     ] {
         let directory = written();
         set_meta(directory.path(), file, "format", format);
@@ -299,7 +299,7 @@ fn another_format_is_refused_and_not_touched() {
             let message = refused(directory.path(), &identity(2));
             assert!(message.contains(file) && message.contains(words), "{message}");
         }
-        set_meta(directory.path(), file, "format", "6");
+        set_meta(directory.path(), file, "format", "7");
         close(open(directory.path(), &identity(2)).unwrap());
     }
 }

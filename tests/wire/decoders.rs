@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use std::sync::{LazyLock, Mutex};
+
 use bytes::Bytes;
 use kapu::admin::RemovalStep;
 use kapu::error::{LeaderHint, NotLeader, RequestError};
@@ -14,7 +16,10 @@ use kapu::limits;
 use kapu::lock::{Acquire, Command, Holder, Outcome, Query, Request, Table};
 use kapu::machine::Ticket;
 use kapu::map::{ClusterMap, MapCommand, MapNode};
-use kapu::raft::{Body, Entry, FollowerStatus, Membership, Message, Position, Role, SnapshotEnd, SnapshotRows};
+use kapu::raft::{
+    Body, Entry, FollowerStatus, Leadership, Membership, Message, NodeHeartbeat, Position, Role, SnapshotEnd,
+    SnapshotRows,
+};
 use kapu::status::{NodeInfo, NodeStatus, PartitionStatus};
 use kapu::types::*;
 use kapu::wire::admin::{decode_admit, decode_removal, encode_admit, encode_removal};
@@ -36,9 +41,9 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Maximum memory for decoding `bytes`. The constant covers small vectors.
+    /// Maximum memory for decoding `bytes`. The constant covers small vectors, and one node of a tree.
     pub fn memory_allowed(&self, bytes: &[u8]) -> usize {
-        self.memory_per_byte * bytes.len() + 1024
+        self.memory_per_byte * bytes.len() + 2048
     }
 }
 
@@ -185,6 +190,8 @@ fn of_clients_and_nodes() -> Vec<Decoder> {
 }
 
 fn of_the_map() -> Vec<Decoder> {
+    /// The map to which placements are added. Its own memory does not count.
+    static MAP: LazyLock<Mutex<ClusterMap>> = LazyLock::new(Mutex::default);
     let node = MapNode {
         storage_id: StorageId(77),
         incarnation: Incarnation(4),
@@ -192,6 +199,7 @@ fn of_the_map() -> Vec<Decoder> {
         peer_address: "127.0.0.1:2071".to_owned(),
         priority: 1,
         level: FeatureLevel::CURRENT,
+        ..Default::default()
     };
     let found = MapCommand::Found {
         cluster: ClusterId(5),
@@ -201,7 +209,25 @@ fn of_the_map() -> Vec<Decoder> {
     };
     let mut map = ClusterMap::default();
     map.apply(&found);
+    let place = MapCommand::Place {
+        revision: 1,
+        moved: vec![PartitionId(1)],
+        voters: vec![(PartitionId(0), vec![NodeId(2)])],
+    };
+    map.apply(&place);
+    *MAP.lock().expect("no decoder panics") = map.clone();
     vec![
+        Decoder {
+            name: "placements",
+            decode: |bytes| {
+                let mut map = MAP.lock().expect("no decoder panics");
+                map.placements.clear();
+                wire::placement::decode_row(&mut map, b"placements", bytes).is_ok()
+            },
+            good: vec![wire::placement::encode_rows(&map, &[]).remove(1).1],
+            memory_per_byte: 64,
+            input_bytes_max: limits::ROW_VALUE_BYTES_MAX,
+        },
         Decoder {
             name: "cluster map",
             decode: |bytes| wire::decode_map(bytes).is_ok(),
@@ -212,7 +238,7 @@ fn of_the_map() -> Vec<Decoder> {
         Decoder {
             name: "map command",
             decode: |bytes| wire::decode_map_command(bytes).is_ok(),
-            good: [found, MapCommand::Remove { id: NodeId(2) }]
+            good: [found, place, MapCommand::Remove { id: NodeId(2) }]
                 .iter()
                 .map(wire::encode_map_command)
                 .collect(),
@@ -303,6 +329,7 @@ fn status() -> Bytes {
         partitions: vec![partition; 3],
         clocks_ahead: vec![(NodeId(2), 3_600_000)],
         state_bytes_max: 1 << 40,
+        ..Default::default()
     };
     wire::encode_status(status).encode_to_vec().into()
 }
@@ -314,6 +341,7 @@ fn node_info(node: u64) -> NodeInfo {
         peer_address: "127.0.0.1:2071".to_owned(),
         priority: 1,
         is_leaving: true,
+        ..Default::default()
     }
 }
 
@@ -357,6 +385,7 @@ fn header() -> FrameHeader {
             peer_address: "127.0.0.1:2071".to_owned(),
             priority: 1,
             level: FeatureLevel::CURRENT,
+            ..Default::default()
         },
         earlier: vec![
             PastLife {
@@ -415,6 +444,17 @@ fn frame() -> Bytes {
         },
         Body::HeartbeatResponse { round: 9 },
         Body::TimeoutNow { stays: true },
+        Body::SnapshotWanted,
+        Body::VacateRequest,
+        Body::Removed { at: position },
+        Body::NodeHeartbeat(
+            NodeHeartbeat {
+                disk_hangs: true,
+                led: [Leadership::default(); 2].into(),
+                followed: vec![(PartitionId(1), Term(2))],
+            }
+            .into(),
+        ),
     ];
     let bodies = bodies.into_iter().chain(of_snapshots(position));
     let message = |body| Message {

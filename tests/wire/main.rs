@@ -106,7 +106,7 @@ fn hostile_bytes_neither_panic_nor_take_unbounded_memory() {
     }
 }
 
-/// Small fields that need as much memory as possible, repeated up to the maximum length.
+/// Small fields that need as much memory as possible, repeated up to the maximum length, or that of a frame.
 #[test]
 fn many_small_fields_take_bounded_memory() {
     let _alone = ONE_AT_A_TIME.lock().unwrap();
@@ -114,7 +114,7 @@ fn many_small_fields_take_bounded_memory() {
         for field in 1..=12_u8 {
             let (empty, message) = ([field << 3 | 2, 0], [field << 3 | 2, 2, 0x62, 0]);
             for bomb in [empty.as_slice(), &message] {
-                let whole = decoder.input_bytes_max / bomb.len();
+                let whole = decoder.input_bytes_max.min(kapu::limits::FRAME_BYTES_MAX) / bomb.len();
                 decode_within_bounds(&decoder, &bomb.repeat(whole));
                 let good_start = [&decoder.good[0], bomb.repeat(1000).as_slice()].concat();
                 decode_within_bounds(&decoder, &good_start);

@@ -1882,6 +1882,12 @@ pub struct MapNode {
     /// In a map: the revision in which the removal of the node began; zero if it is not being removed.
     #[prost(uint64, tag = "8")]
     pub leaving_since: u64,
+    /// Nodes that may fail together have the same zone.
+    #[prost(string, tag = "9")]
+    pub zone: ::prost::alloc::string::String,
+    /// The number of replicas in its settings; zero if it was not given.
+    #[prost(uint32, tag = "10")]
+    pub replication: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterMap {
@@ -1902,6 +1908,30 @@ pub struct ClusterMap {
     /// All node ids that were ever used, in order.
     #[prost(message, repeated, tag = "7")]
     pub given: ::prost::alloc::vec::Vec<IdRange>,
+    #[prost(uint64, repeated, tag = "8")]
+    pub draining: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint32, tag = "9")]
+    pub replication: u32,
+}
+/// The placements of consecutive partitions. They are not in ClusterMap, because a row has a limited size.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Placements {
+    #[prost(message, repeated, tag = "1")]
+    pub placements: ::prost::alloc::vec::Vec<Placement>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Placement {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// The first one should lead.
+    #[prost(uint64, repeated, tag = "2")]
+    pub voters: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "3")]
+    pub incoming: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "4")]
+    pub outgoing: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, tag = "5")]
+    pub revision: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IdRange {
@@ -1917,7 +1947,7 @@ pub struct MapCommand {
     /// FOUND: the founders. ADMIT and UPDATE: one node; with ADMIT, an id of zero means that the cluster assigns one.
     #[prost(message, repeated, tag = "2")]
     pub nodes: ::prost::alloc::vec::Vec<MapNode>,
-    /// REMOVE, KEEP, FORGET and RECOVER.
+    /// REMOVE, DRAIN, KEEP, FORGET and RECOVER.
     #[prost(uint64, tag = "3")]
     pub node_id: u64,
     /// FOUND and RECOVER.
@@ -1928,12 +1958,17 @@ pub struct MapCommand {
     pub predecessor: u64,
     #[prost(uint32, tag = "6")]
     pub partitions: u32,
-    /// FORGET: the revision in which the removal began.
+    /// FORGET: the revision in which the removal began. PLACE: the revision for which it was planned.
     #[prost(uint64, tag = "7")]
     pub since: u64,
     /// RAISE.
     #[prost(uint32, tag = "8")]
     pub level: u32,
+    /// PLACE: the partitions that have completed their moves, and new voters.
+    #[prost(uint32, repeated, tag = "9")]
+    pub moved: ::prost::alloc::vec::Vec<u32>,
+    #[prost(message, repeated, tag = "10")]
+    pub placements: ::prost::alloc::vec::Vec<Placement>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -1947,6 +1982,8 @@ pub enum MapCommandKind {
     Forget = 6,
     Raise = 7,
     Recover = 8,
+    Drain = 9,
+    Place = 10,
 }
 impl MapCommandKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1964,6 +2001,8 @@ impl MapCommandKind {
             Self::Forget => "MAP_COMMAND_KIND_FORGET",
             Self::Raise => "MAP_COMMAND_KIND_RAISE",
             Self::Recover => "MAP_COMMAND_KIND_RECOVER",
+            Self::Drain => "MAP_COMMAND_KIND_DRAIN",
+            Self::Place => "MAP_COMMAND_KIND_PLACE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1978,6 +2017,8 @@ impl MapCommandKind {
             "MAP_COMMAND_KIND_FORGET" => Some(Self::Forget),
             "MAP_COMMAND_KIND_RAISE" => Some(Self::Raise),
             "MAP_COMMAND_KIND_RECOVER" => Some(Self::Recover),
+            "MAP_COMMAND_KIND_DRAIN" => Some(Self::Drain),
+            "MAP_COMMAND_KIND_PLACE" => Some(Self::Place),
             _ => None,
         }
     }
@@ -1990,6 +2031,9 @@ pub struct StatusRequest {
     /// The cluster that the request is for; zero means any.
     #[prost(fixed64, tag = "2")]
     pub cluster_id: u64,
+    /// The reply may lack the partitions. Use this for regular requests that need only the nodes.
+    #[prost(bool, tag = "3")]
+    pub brief: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusReply {
@@ -2005,6 +2049,7 @@ pub struct StatusReply {
     /// All nodes of the cluster.
     #[prost(message, repeated, tag = "5")]
     pub nodes: ::prost::alloc::vec::Vec<NodeInfo>,
+    /// All partitions with locks. If this node has no replica of one, only `partition` and `leader` have a meaning.
     #[prost(message, repeated, tag = "6")]
     pub partitions: ::prost::alloc::vec::Vec<PartitionStatus>,
     /// Peers whose wall clock is too far ahead to be followed: their clock or that of this node is wrong.
@@ -2037,6 +2082,9 @@ pub struct StatusReply {
     /// A text for users, if the node has refused a new file, or if its certificate ends soon.
     #[prost(string, tag = "24")]
     pub security_warning: ::prost::alloc::string::String,
+    /// The number of replicas of each partition, if there are enough nodes.
+    #[prost(uint32, tag = "25")]
+    pub replication: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeInfo {
@@ -2054,6 +2102,22 @@ pub struct NodeInfo {
     /// Whether it is being removed.
     #[prost(bool, tag = "5")]
     pub leaving: bool,
+    /// Whether it gives its replicas away, or has done so.
+    #[prost(bool, tag = "6")]
+    pub draining: bool,
+    #[prost(string, tag = "7")]
+    pub zone: ::prost::alloc::string::String,
+    /// The number of replicas that are moving to it or away from it.
+    #[prost(uint32, tag = "8")]
+    pub moves: u32,
+    /// The recent requests per second in the partitions that it leads.
+    #[prost(uint64, tag = "9")]
+    pub load: u64,
+    /// The number of partitions with locks that the cluster map places on it, and how many of them have no leader.
+    #[prost(uint32, tag = "10")]
+    pub replicas: u32,
+    #[prost(uint32, tag = "11")]
+    pub leaderless: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClockAhead {
@@ -2170,8 +2234,12 @@ pub mod remove_node_request {
         Begin = 2,
         /// Checks whether all partitions have removed the node.
         Watch = 3,
-        /// Cancels the removal.
+        /// Cancels the removal or the draining.
         Cancel = 4,
+        /// Starts to move all replicas away from the node, which stays a member.
+        Drain = 5,
+        /// Checks whether all replicas have moved away.
+        WatchDrain = 6,
     }
     impl Step {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -2185,6 +2253,8 @@ pub mod remove_node_request {
                 Self::Begin => "STEP_BEGIN",
                 Self::Watch => "STEP_WATCH",
                 Self::Cancel => "STEP_CANCEL",
+                Self::Drain => "STEP_DRAIN",
+                Self::WatchDrain => "STEP_WATCH_DRAIN",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2195,6 +2265,8 @@ pub mod remove_node_request {
                 "STEP_BEGIN" => Some(Self::Begin),
                 "STEP_WATCH" => Some(Self::Watch),
                 "STEP_CANCEL" => Some(Self::Cancel),
+                "STEP_DRAIN" => Some(Self::Drain),
+                "STEP_WATCH_DRAIN" => Some(Self::WatchDrain),
                 _ => None,
             }
         }
@@ -2827,6 +2899,11 @@ pub struct Frame {
     pub accepted_incarnation: u64,
     #[prost(uint64, tag = "20")]
     pub accepted_sequence: u64,
+    /// As in MapNode.
+    #[prost(string, tag = "21")]
+    pub zone: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "22")]
+    pub replication: u32,
 }
 /// The message of a node with a new disk to the nodes with which it founds a cluster.
 #[cfg_attr(
@@ -2985,7 +3062,7 @@ pub struct PartitionMessage {
     pub term: u64,
     #[prost(
         oneof = "partition_message::Body",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
     )]
     pub body: ::core::option::Option<partition_message::Body>,
 }
@@ -3024,6 +3101,14 @@ pub mod partition_message {
         SnapshotRequest(super::SnapshotRequest),
         #[prost(message, tag = "15")]
         SnapshotRows(super::SnapshotRows),
+        #[prost(message, tag = "16")]
+        SnapshotWanted(super::SnapshotWanted),
+        #[prost(message, tag = "17")]
+        VacateRequest(super::VacateRequest),
+        #[prost(message, tag = "18")]
+        Removed(super::Removed),
+        #[prost(message, tag = "19")]
+        NodeHeartbeat(super::NodeHeartbeat),
     }
 }
 #[cfg_attr(
@@ -3246,6 +3331,53 @@ pub struct SnapshotEnd {
     /// The hybrid time of the last entry that has one, as in Batch; zero if there is none.
     #[prost(fixed64, tag = "3")]
     pub hlc: u64,
+}
+/// The sender has deleted its state, so it cannot apply entries.
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotWanted {}
+/// Asks the leader whether the sender may delete its state. The reply is Removed, or none.
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VacateRequest {}
+/// The receiver is not a member at this committed entry.
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Removed {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+}
+/// A message for all partitions of the receiver. Its own partition and term are zero.
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeHeartbeat {
+    /// Six numbers for each partition that the sender leads: partition, term, commit, compact, the revision of the
+    /// placement that its members match, and its number of requests so far.
+    #[prost(uint64, repeated, tag = "1")]
+    pub led: ::prost::alloc::vec::Vec<u64>,
+    /// Two numbers for each partition in which the sender follows the receiver: partition and term.
+    #[prost(uint64, repeated, tag = "2")]
+    pub followed: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "3")]
+    pub disk_hangs: bool,
 }
 /// Generated client implementations.
 pub mod raft_service_client {

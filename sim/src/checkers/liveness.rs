@@ -41,7 +41,6 @@ pub fn check(evidence: &Evidence) -> Result<(), Violation> {
                 return Err(Violation::new(NAME, message).at(Location::of_partition(partition)));
             }
         }
-        check_voters(evidence, partition)?;
         check_digests(evidence, partition)?;
     }
     Ok(())
@@ -54,24 +53,16 @@ fn describe(failure: &Failure) -> String {
     }
 }
 
-/// The voters are exactly the members in the operator's register. But while a voter is off for good, a new node gets no
-/// vote: if that node was lost, too, the others might have no majority.
-fn check_voters(evidence: &Evidence, partition: u32) -> Result<(), Violation> {
+/// The voters of a partition, which must be members. `cluster/placement.rs` checks whether they are the right ones.
+fn voters(evidence: &Evidence, partition: u32) -> Result<Vec<u64>, Violation> {
     let ending = &evidence.ending;
-    let voters = ending.voters.iter().find(|(of, _)| *of == partition);
-    let voters = voters.map(|(_, voters)| voters.nodes().collect::<Vec<_>>());
-    let is_right = |voters: &Vec<u64>| {
-        let waits_for_vote = |node: &u64| ending.healthy.contains(node) && !voters.contains(node);
-        let is_vote_withheld = voters.iter().any(|voter| !ending.healthy.contains(voter));
-        let mut expected = ending.members.clone();
-        expected.retain(|node| !(is_vote_withheld && waits_for_vote(node)));
-        *voters == expected
-    };
-    if voters.as_ref().is_some_and(is_right) {
-        return Ok(());
+    let voters = ending.voters.iter().filter(|(of, _)| *of == partition);
+    let voters: Vec<_> = voters.flat_map(|(_, voters)| voters.nodes()).collect();
+    if !voters.is_empty() && voters.iter().all(|node| ending.members.contains(node)) {
+        return Ok(voters);
     }
     let message = format!(
-        "partition {partition}: voters are {voters:?}, and should be {:?}",
+        "partition {partition}: the voters are {voters:?}, but the members are {:?}",
         ending.members
     );
     Err(Violation::new(NAME, message).at(Location::of_partition(partition)))
@@ -83,7 +74,13 @@ fn check_digests(evidence: &Evidence, partition: u32) -> Result<(), Violation> {
         .filter(of_partition)
         .map(|(node, _, applied, digest)| (*node, (*applied, *digest)))
         .collect();
-    let states: Vec<_> = evidence.ending.healthy.iter().map(|node| replicas.get(node)).collect();
+    let voters = voters(evidence, partition)?;
+    let holders = evidence
+        .ending
+        .healthy
+        .iter()
+        .filter(|node| voters.contains(node) || partition == evidence.partitions);
+    let states: Vec<_> = holders.map(|node| replicas.get(node)).collect();
     let equal = states.iter().all(|state| state.is_some() && *state == states[0]);
     if equal {
         return Ok(());
@@ -122,23 +119,6 @@ mod tests {
     }
 
     #[test]
-    fn a_new_node_may_wait_for_its_vote_only_while_a_voter_is_off() {
-        let joined = |ending: &mut Ending| {
-            ending.members.push(4);
-            ending.healthy.push(4);
-            ending.digests.extend([(4, 0, 9, 7), (4, 1, 5, 5)]);
-        };
-        assert_eq!(evaluate(joined), Ok(()), "node 2 is off");
-        let all_run = |ending: &mut Ending| {
-            joined(ending);
-            ending.healthy.push(2);
-            ending.digests.retain(|digest| digest.0 != 2);
-            ending.digests.extend([(2, 0, 9, 7), (2, 1, 5, 5)]);
-        };
-        assert!(evaluate(all_run).is_err());
-    }
-
-    #[test]
     fn every_unhealthy_state_is_a_violation() {
         assert!(evaluate(|e| e.leaders.truncate(1)).is_err(), "no leader");
         assert!(evaluate(|e| e.leaders.push((0, 3))).is_err(), "two leaders");
@@ -155,7 +135,10 @@ mod tests {
         assert!(evaluate(|e| e.unanswered.push("try_lock r".to_owned())).is_err());
         assert!(evaluate(|e| e.failures.push(Failure::default())).is_err());
         assert!(evaluate(|e| e.healthy.clear()).is_err());
-        assert!(evaluate(|e| e.members.push(4)).is_err(), "a member that does not vote");
+        assert!(
+            evaluate(|e| e.members.truncate(2)).is_err(),
+            "a voter that is no member"
+        );
         assert!(evaluate(|e| e.voters.truncate(1)).is_err(), "unknown voters");
     }
 }

@@ -99,6 +99,10 @@ pub struct EventCounts {
     pub skipped: u64,
     /// Completed changes of members.
     pub changes: u64,
+    /// Nodes that were drained completely.
+    pub drained: u64,
+    /// Lost nodes whose replicas were replaced without an operator.
+    pub replaced: u64,
     /// Nodes that became voters without knowing it, and whose leader was lost then.
     pub leaders_lost_in_joins: u64,
     /// Processes that ended because their node was removed.
@@ -179,7 +183,9 @@ impl Cluster {
     /// Whether a node's disk is undamaged, and the cluster tolerates its loss at this time.
     #[must_use]
     pub fn can_lose(&self, node: u64) -> bool {
-        self.machine(node).lock_damage().is_none() && self.register(|register| register.can_lose(node))
+        self.machine(node).lock_damage().is_none()
+            && self.is_fully_replicated()
+            && self.register(|register| register.can_lose(node))
     }
 
     /// Whether a node runs on a disk other than the one with its votes and log.
@@ -229,6 +235,8 @@ impl Cluster {
             // The disk may have been refused or damaged before.
             Err(_) => return self.skip_fault(),
         };
+        // Other faults must count this loss while the record is being written.
+        self.register(|register| register.begin_loss(node));
         let life = PeerLife {
             storage_id: StorageId(1),
             incarnation: Incarnation::new(1, 0),
@@ -241,6 +249,7 @@ impl Cluster {
         let Opened { log, state, closed, .. } = opened;
         drop((log, state));
         closed.await;
+        self.register(|register| register.end_loss(node));
         if is_kept {
             self.count_event(|events| events.falsely_refused += 1);
             self.damage(node, Damage::FalselyRefused, None);

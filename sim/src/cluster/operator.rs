@@ -96,7 +96,10 @@ impl Cluster {
         let knows = |peer: &u64| {
             let at = self.peer_address(*peer).to_string();
             let is_there = |known: &NodeInfo| known.node.0 == *peer && known.peer_address == at;
-            self.is_alive(*peer) && (known.iter().any(is_there) || told.get(&NodeId(*peer)) == Some(&at))
+            // A member with a new disk knows of no removal.
+            self.is_alive(*peer)
+                && !self.is_lost(*peer)
+                && (known.iter().any(is_there) || told.get(&NodeId(*peer)) == Some(&at))
         };
         members.contains(&node) || members.iter().any(knows)
     }
@@ -151,7 +154,7 @@ impl Cluster {
     /// Whether a node is a full member, at its current address.
     fn is_full_member(&self, node: u64) -> bool {
         let at = self.peer_address(node).to_string();
-        let has_place = |handle: NodeHandle| handle.own_address().1 == at && handle.unsettled().is_empty();
+        let has_place = |handle: NodeHandle| handle.own_address().1 == at && handle.is_settled();
         self.handle(node).is_some_and(has_place)
     }
 
@@ -162,6 +165,8 @@ impl Cluster {
             let why = error.to_string();
             self.0.trace.describe(true_ns(), "not removed", node, &why);
             *self.0.last_refusal.lock().expect("no panic while it is locked") = why;
+        } else {
+            self.expect_no_vote(node, self.0.options.partitions);
         }
         removed.is_ok()
     }

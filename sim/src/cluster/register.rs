@@ -14,10 +14,13 @@ pub struct Register {
     /// The highest assigned id, and the highest id that has a machine.
     last: u64,
     machines: u64,
+    replication: usize,
     /// Machines that are lost for good.
     dead: BTreeSet<u64>,
     /// Nodes whose disks are lost for good.
     lost: BTreeSet<u64>,
+    /// Nodes whose disks may be lost in a moment.
+    at_risk: BTreeSet<u64>,
 }
 
 /// An active change.
@@ -44,9 +47,17 @@ impl Register {
             under_way: None,
             last: nodes,
             machines,
+            replication: usize::MAX,
             dead: BTreeSet::new(),
             lost: BTreeSet::new(),
+            at_risk: BTreeSet::new(),
         }
+    }
+
+    /// The same if each partition is only on this number of members.
+    #[must_use]
+    pub fn with_replication(self, replication: usize) -> Self {
+        Self { replication, ..self }
     }
 
     /// All members, including those that are joining or leaving.
@@ -183,6 +194,10 @@ impl Register {
     /// completes and if it does not, and the change does not depend on `node`.
     #[must_use]
     pub fn can_lose(&self, node: u64) -> bool {
+        // If no other node replies, a removal leaves a partition with fewer voters for some time.
+        if self.members.len() > self.replication && matches!(self.under_way, Some(Step::Leaves(_))) {
+            return false;
+        }
         let moving = match self.under_way {
             Some(Step::Joins(moving) | Step::Moves(moving)) if moving == node => return false,
             // It is not known whether one of the two is a voter already.
@@ -191,6 +206,16 @@ impl Register {
             Some(Step::Moves(_)) | None => None,
         };
         self.decide(None, Some(node)) && self.decide(moving, Some(node))
+    }
+
+    /// Until [`Self::end_loss`], no majority may depend on this node.
+    pub fn begin_loss(&mut self, node: u64) {
+        self.at_risk.insert(node);
+    }
+
+    /// It is known now whether the disk is lost.
+    pub fn end_loss(&mut self, node: u64) {
+        self.at_risk.remove(&node);
     }
 
     /// Marks the disk of a node as lost.
@@ -215,14 +240,27 @@ impl Register {
     /// Whether the members without `no_voter` have a majority that is neither lost nor `lost_too`.
     fn decide(&self, no_voter: Option<u64>, also_lost: Option<u64>) -> bool {
         let voters = || self.members.iter().filter(|member| Some(**member) != no_voter);
-        let is_well = |member: &&u64| !self.is_lost(**member) && Some(**member) != also_lost;
-        voters().filter(is_well).count() > voters().count() / 2
+        let is_well =
+            |member: &&u64| !self.is_lost(**member) && !self.at_risk.contains(member) && Some(**member) != also_lost;
+        let lost = voters().count() - voters().filter(is_well).count();
+        // Any partition may be on all lost members, and on the one that has no vote.
+        let is_gone = no_voter.is_some_and(|node| self.members.contains(&node));
+        lost == 0 || 2 * lost < self.members.len().min(self.replication) - usize::from(is_gone)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_loss_counts_from_its_beginning() {
+        let mut register = Register::new(3, 5);
+        register.begin_loss(1);
+        assert!(!register.can_lose(3));
+        register.end_loss(1);
+        assert!(register.can_lose(3));
+    }
 
     #[test]
     fn changes_come_one_at_a_time_and_ids_only_grow() {

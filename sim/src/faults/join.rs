@@ -61,7 +61,7 @@ async fn lose_leader(injector: &Injector) {
     let (links, ways) = (cluster.links(), injector.from_peers(learner.node));
     ways.iter().for_each(|(from, to)| links.cut(*from, *to));
     let has_vote = wait_until(CUT_MAX, || has_vote(cluster, &learner)).await;
-    if has_vote && cluster.register(|register| register.lose_machine(learner.leader)) {
+    if has_vote && cluster.is_fully_replicated() && cluster.register(|register| register.lose_machine(learner.leader)) {
         cluster.crash(learner.leader);
         cluster.count_lost_leader();
     }

@@ -59,11 +59,13 @@ const fn is_variant(random: &OfMembers<'_>) -> bool {
 impl Inject for Replace {
     async fn inject(&self, injector: &Injector) {
         let cluster = &injector.cluster;
-        let Some(dead) = cluster.register(|register| register.kill(self.choice)) else {
+        let kill = || cluster.register(|register| register.kill(self.choice));
+        let Some(dead) = cluster.is_fully_replicated().then(kill).flatten() else {
             return cluster.skip_fault();
         };
         cluster.crash(dead);
-        if self.has_mistake {
+        // If the lost member is replaced meanwhile, the second loss could be one too many.
+        if self.has_mistake && cluster.healthy().count() < cluster.replication() {
             join_by_mistake(injector).await;
         }
         injector.change_members(Register::join).await;
@@ -126,7 +128,13 @@ impl Inject for RemoveWrong {
         let members: Vec<_> = cluster.register(|register| register.members().iter().copied().collect());
         let are_up = members.iter().all(|node| cluster.is_alive(*node));
         // With an even number of members, the cluster tolerates the removal.
-        if !is_free || !are_up || members.len() < 3 || members.len().is_multiple_of(2) {
+        if !is_free
+            || !are_up
+            || members.len() < 3
+            || !cluster.all_vote(&members)
+            || !cluster.is_fully_replicated()
+            || members.len().is_multiple_of(2)
+        {
             return cluster.skip_fault();
         }
         let first = usize::try_from(self.choice % members.len() as u64).expect("few members");

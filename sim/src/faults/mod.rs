@@ -16,6 +16,7 @@ mod crash;
 mod delay;
 mod deposed_leader;
 mod disk;
+mod drain;
 mod false_refusal;
 mod foreign_node;
 mod join;
@@ -98,4 +99,5 @@ faults! {
     "foreign_node" ForeignNode in foreign_node: Once,
     "false_refusal" FalseRefusal in false_refusal: OfDisks,
     "no_descriptors" NoDescriptors in no_descriptors: Common,
+    "drain" Drain in drain: OfMembers(4),
 }

@@ -34,9 +34,13 @@ fn invalid(error: &DecodeError) -> Status {
 impl ClusterService for ClusterApi {
     async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {
         let entrance = enter(&request, request.get_ref().cluster_id)?;
-        let pb::StatusRequest { node_id, .. } = request.into_inner();
+        let pb::StatusRequest { node_id, brief, .. } = request.into_inner();
         if node_id == 0 {
-            return Ok(Response::new(encode_status(entrance.status())));
+            return Ok(Response::new(encode_status(if brief {
+                entrance.brief_status()
+            } else {
+                entrance.status()
+            })));
         }
         match administer(&entrance, AdminRequest::Status(NodeId(node_id))).await? {
             AdminReply::Status(status) => Ok(Response::new(encode_status(*status))),

@@ -5,7 +5,6 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{Json, Node};
-use crate::api::health::not_ready;
 use crate::status::NodeInfo;
 
 #[derive(Serialize, ToSchema)]
@@ -39,7 +38,7 @@ pub async fn status(Extension(entrance): Node) -> Json<Status> {
         address: info.client_address,
     };
     Json(Status {
-        not_ready: not_ready(&status),
+        not_ready: entrance.not_ready(),
         cluster: status.cluster,
         cluster_id: status.cluster_id.to_string(),
         node: status.node_id.0,

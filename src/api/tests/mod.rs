@@ -72,6 +72,14 @@ impl Backend for Double {
         1
     }
 
+    fn brief_status(&self) -> NodeStatus {
+        self.status()
+    }
+
+    fn not_ready(&self) -> Option<String> {
+        None
+    }
+
     fn status(&self) -> NodeStatus {
         status()
     }
@@ -113,6 +121,7 @@ fn status() -> NodeStatus {
             peer_address: "127.0.0.1:2071".to_owned(),
             priority: 1,
             is_leaving: false,
+            ..Default::default()
         }],
         partitions: vec![partition],
         clocks_ahead: Vec::new(),

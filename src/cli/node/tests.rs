@@ -36,24 +36,21 @@ fn view() -> ClusterView {
 #[test]
 fn nodes_are_listed_with_what_they_are_and_what_they_lack() {
     let expected = "\
-NODE         PEER ADDRESS  PRIORITY  VOTER OF  LEARNER OF  LEADS  STATE
-1            h1:2          1         2         0           2      up to date
-2 (leaving)  h2:2          1         2         0           0      no reply
-3            h3:2          0         0         2           0      2000 entries behind
+NODE         PEER ADDRESS  ZONE  PRIORITY  VOTER OF  MOVING  LEADS  REQUESTS/S  STATE
+1            h1:2          -     1         2         0       2      0           up to date
+2 (leaving)  h2:2          -     1         2         0       0      0           no reply
+3            h3:2          -     0         0         0       0      0           2000 entries behind
 ";
     assert_eq!(NodeList::of(&view()).text(), expected);
 }
 
 #[test]
-fn the_list_names_the_dead_node_that_keeps_a_learner_from_voting() {
+fn the_list_names_a_dead_voter() {
     let mut list = NodeList::of(&view());
-    let why = list.missing_votes().unwrap();
-    assert!(
-        why.starts_with("node 3 gets no vote while node 2 does not reply"),
-        "{why}"
-    );
+    let why = list.advice().unwrap();
+    assert!(why.starts_with("node 2 does not reply, so 2 partitions"), "{why}");
     list.nodes[1].live = true;
-    assert_eq!(list.missing_votes(), None);
+    assert_eq!(list.advice(), None);
 }
 
 #[test]

@@ -259,16 +259,13 @@ async fn check_ports(config: &ServeConfig) -> Result<(), Failure> {
 }
 
 /// Checks the client address of a node that has started, and prints a message when a node that is new or has moved is a
-/// voter of all partitions. Never completes.
+/// full member. Never completes.
 pub async fn settle(node: &Node, config: &ServeConfig, credentials: &Credentials) -> Infallible {
     check_own_address(node, config, credentials).await;
     let handle = node.handle();
-    if !handle.unsettled().is_empty() {
+    if !handle.is_settled() {
         handle.settled().await;
-        note(format_args!(
-            "node {} is a voter of every partition",
-            handle.own_address().0
-        ));
+        note(format_args!("node {} is a full member", handle.own_address().0));
     }
     std::future::pending().await
 }

@@ -12,10 +12,11 @@ impl Client {
     /// that leads no partition may be outdated.
     pub(super) fn refresh_members(&self, endpoint: &Endpoint, is_leader: bool) {
         let core = Arc::clone(&self.core);
-        let (endpoint, call) = (
-            endpoint.clone(),
-            core.env.caller.status(endpoint.as_str(), STATUS_TIMEOUT_MAX),
-        );
+        let (endpoint, needs_leaders) = (endpoint.clone(), lock(&core.router).has_forwarded_routes());
+        let call = match needs_leaders {
+            true => core.env.caller.status(endpoint.as_str(), STATUS_TIMEOUT_MAX),
+            false => core.env.caller.brief_status(endpoint.as_str(), STATUS_TIMEOUT_MAX),
+        };
         let look = async move {
             // A failure is ignored: the next update follows after an interval.
             let Ok(status) = call.await else { return };

@@ -70,7 +70,13 @@ async fn send(
             })
         }
         AdminRequest::Status(NodeId(node_id)) => {
-            let reply = client.status(pb::StatusRequest { node_id, cluster_id }).await?;
+            let reply = client
+                .status(pb::StatusRequest {
+                    node_id,
+                    cluster_id,
+                    brief: false,
+                })
+                .await?;
             let status = decode_status(reply.into_inner()).map_err(|error| Status::internal(error.to_string()))?;
             Ok(AdminReply::Status(Box::new(status)))
         }

@@ -147,13 +147,16 @@ impl Connection {
     ///
     /// # Errors
     /// [`CallError::Unreachable`] or [`CallError::Lost`].
-    pub async fn status(self: &Arc<Self>, timer: BoxFuture<'static, ()>) -> Result<NodeStatus, CallError> {
+    pub async fn status(self: &Arc<Self>, brief: bool, timer: BoxFuture<'static, ()>) -> Result<NodeStatus, CallError> {
         let ask = async {
             let pipeline = self.pipeline().await?;
-            let mut client = self
-                .cluster_client(&pipeline)
-                .max_decoding_message_size(limits::STATUS_BYTES_MAX);
-            let reply = client.status(pb::StatusRequest::default()).await;
+            let mut client = self.cluster_client(&pipeline);
+            let reply = client
+                .status(pb::StatusRequest {
+                    brief,
+                    ..Default::default()
+                })
+                .await;
             let reply = reply.map_err(|status| match status.code() {
                 Code::Unauthenticated => self.refused(&pipeline, status.message().to_owned()),
                 _ => self.lost(status.message().to_owned()),
@@ -170,6 +173,7 @@ impl Connection {
     /// The client of the administration calls, on the connection of `pipeline`.
     pub(super) fn cluster_client(&self, pipeline: &Pipeline) -> ClusterServiceClient<Channel> {
         ClusterServiceClient::with_origin(pipeline.channel().clone(), self.origin.clone())
+            .max_decoding_message_size(limits::STATUS_BYTES_MAX)
     }
 
     /// The open stream; opens one if there is none.

@@ -158,6 +158,7 @@ fn own(node: u64) -> OwnNode {
             peer_address: format!("peer-{node}:2071"),
             priority: 1,
             level: FeatureLevel::CURRENT,
+            ..Default::default()
         },
         earlier: vec![past(Incarnation::new(1, 5), 10), past(Incarnation::new(2, 6), 20)],
         overrules: false,

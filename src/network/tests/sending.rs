@@ -44,8 +44,9 @@ async fn a_full_queue_drops_and_goes_on() {
     tokio::task::yield_now().await;
     let over = limits::PEER_QUEUE_MESSAGES_MAX as u64 + 5;
     peers.send(of(0, (0..over).map(|round| message(2, round)).collect()));
-    let frame = frames.recv().await.unwrap();
-    assert_eq!(frame.messages.len(), limits::PEER_QUEUE_MESSAGES_MAX);
+    for _ in 0..limits::PEER_QUEUE_MESSAGES_MAX / limits::FRAME_MESSAGES_MAX {
+        assert_eq!(frames.recv().await.unwrap().messages.len(), limits::FRAME_MESSAGES_MAX);
+    }
     peers.send(of(0, vec![message(2, 7)]));
     assert_eq!(rounds(&frames.recv().await.unwrap()), [7]);
 }

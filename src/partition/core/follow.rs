@@ -1,27 +1,28 @@
 //! Changes the members of a partition until they match the cluster map: the leader makes one change at a time.
 //!
-//! Each membership contains the revision of the map that it was made for. A leader with an older map makes no changes,
-//! so two leaders with different maps never undo each other's changes. Raft decides whether a change is safe at the
-//! moment.
+//! Each membership contains the revision of the placement that it was made for. A leader with an older one makes no
+//! changes, so two leaders with different maps never undo each other's changes. Raft decides whether a change is safe
+//! at the moment.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::Core;
 use crate::limits;
-use crate::map::ClusterMap;
+use crate::map::{Assignment, Placement};
 use crate::partition::event::{AdminCallback, AdminRefusal};
 use crate::partition::log_clock::Now;
-use crate::raft::{Change, Membership, ReconfigureError, Role, Standing};
+use crate::raft::{Change, ChangeError, Membership, ReconfigureError, Role, Standing};
 use crate::types::{Index, NodeId, PartitionId};
 
 /// The cluster map as this replica knows it, and the state of the comparison.
 #[derive(Default)]
 pub struct Following {
-    map: Option<Arc<ClusterMap>>,
+    /// Whether a node has got a vote since the last flush.
+    has_new_voter: bool,
+    assignment: Option<Assignment>,
     /// Ticks until the leader compares its members with the map again.
     pause: u32,
-    /// The revision of the map and the index of the membership that matched in the last comparison.
+    /// The revision of the placement and the index of the membership that matched in the last comparison.
     agreed: Option<(u64, Index)>,
     /// Why changes were refused since the members last matched the map. Each reason is logged once.
     logged: Vec<ReconfigureError>,
@@ -29,50 +30,88 @@ pub struct Following {
     removal_checks: Vec<(NodeId, Option<Duration>, AdminCallback<()>)>,
 }
 
+impl Following {
+    pub fn placement(&self) -> Option<&Placement> {
+        Some(&self.assignment.as_ref()?.placement)
+    }
+
+    /// The revision of the last placement that committed members have matched.
+    pub fn placed(&self) -> u64 {
+        self.agreed.map_or(0, |(revision, _)| revision)
+    }
+}
+
 impl Core {
-    /// Sets a newer cluster map.
-    pub(super) fn set_map(&mut self, map: Arc<ClusterMap>) {
-        self.following.map = Some(map);
+    pub(super) fn assign(&mut self, assignment: Assignment) {
+        self.following.assignment = Some(assignment);
         self.following.pause = 0;
     }
 
-    /// Whether `node` is being removed according to the map.
-    pub(super) fn is_leaving(&self, node: NodeId) -> bool {
-        let map = self.following.map.as_ref();
-        map.is_some_and(|map| map.is_founded() && !map.stays(node))
+    pub(super) fn is_system(&self) -> bool {
+        self.partition == PartitionId::system(self.partitions)
     }
 
-    /// Makes the next change that the map requires, if this replica leads and a change is due.
+    /// Whether this replica leads, and must compare its members with the map, or check a removal.
+    pub(super) fn has_changes_to_make(&self) -> bool {
+        self.raft.role() == Role::Leader
+            && (self.following.agreed != self.compared() || !self.following.removal_checks.is_empty())
+    }
+
+    fn compared(&self) -> Option<(u64, Index)> {
+        Some((
+            self.following.placement()?.revision,
+            self.raft.log().memberships().newest_index(),
+        ))
+    }
+
+    /// Makes the next change that the map requires, if one is due.
     pub(super) fn follow_map(&mut self) {
         self.following.pause = self.following.pause.saturating_sub(1);
-        let is_busy = self.raft.is_handing_over() || self.raft.change_is_under_way();
-        if self.following.pause > 0 || self.raft.role() != Role::Leader || is_busy {
+        if self.following.pause > 0 {
             return;
         }
+        if self.should_vacate() {
+            self.following.pause = limits::FOLLOW_MAP_TICKS;
+            self.request_to_vacate();
+        }
+        let is_busy = self.raft.is_handing_over() || self.raft.change_is_under_way();
+        if !self.raft.may_serve() || is_busy || self.following.agreed == self.compared() {
+            return;
+        }
+        let Some(assignment) = self.following.assignment.clone() else {
+            return;
+        };
+        let Placement { voters, revision, .. } = &*assignment.placement;
         self.following.pause = limits::FOLLOW_MAP_TICKS;
-        let Some(map) = self.following.map.clone() else { return };
-        // A leader that is being removed first transfers its leadership, if another voter can take over. Then the next
-        // leader removes it, and requests need not wait for an election. For the system partition there is a second
-        // reason: only the next leader learns from the other nodes when they have removed this node.
-        if map.is_founded() && !map.stays(self.raft.id()) && self.begin_retirement(&map) {
+        if *revision < self.raft.membership().revision() {
+            return;
+        }
+        // A leader that will lose its vote first transfers its leadership, so that requests need not wait for an
+        // election.
+        if !voters.contains(&self.raft.id()) && self.begin_retirement(voters) {
             self.following.pause = limits::BALANCE_TICKS;
             return;
         }
-        let compared = (map.revision, self.raft.log().memberships().newest_index());
-        if self.following.agreed == Some(compared) {
-            return;
-        }
-        let is_system = self.partition == PartitionId::system(map.partitions);
-        let steps = steps(&map, self.raft.membership(), is_system);
+        let steps = steps(&assignment, self.raft.membership(), self.is_system());
         if steps.is_empty() {
-            self.following.agreed = Some(compared);
+            self.following.agreed = self.compared();
             self.following.logged.clear();
         }
         for step in steps {
-            match self.raft.change_membership(&step, map.revision) {
-                Ok(_) => return,
+            match self.raft.change_membership(&step, *revision) {
+                Ok(_) => {
+                    self.following.has_new_voter = matches!(step, Change::Promote { .. } | Change::Replace { .. });
+                    return;
+                }
                 Err(error) => self.note_refused(&step, error),
             }
+        }
+    }
+
+    /// A new replica does not know how old the last stamp is. As the leader, it would prolong all leases by that age.
+    pub(super) fn stamp_for_new_voter(&mut self, now: Now) {
+        if std::mem::take(&mut self.following.has_new_voter) && self.clock.is_some() {
+            self.anchor_time(now);
         }
     }
 
@@ -101,6 +140,8 @@ impl Core {
             let may_wait = now.monotonic < since + Duration::from_millis(limits::REMOVAL_CHECK_MS_MAX);
             match self.raft.check_removal(node) {
                 Ok(()) => reply(Ok(())),
+                // The partition moves to another node. If there is none, the system partition refuses.
+                Err(ReconfigureError::Illegal(ChangeError::LastVoter(_))) if !self.is_system() => reply(Ok(())),
                 Err(ReconfigureError::NotHeardYet) if may_wait => {
                     self.following.removal_checks.push((node, Some(since), reply));
                 }
@@ -111,182 +152,121 @@ impl Core {
     }
 }
 
-/// The changes from `members` to the members in `map`, in the order in which they must be made. Empty if there are
-/// none, or if `members` was made for a newer map.
-///
-/// The system partition keeps a leaving node until the map no longer contains it. So the node has the current map until
-/// its removal is complete, and the removal can be cancelled.
-fn steps(map: &ClusterMap, members: &Membership, is_system: bool) -> Vec<Change> {
-    let is_old = map.revision < members.revision();
-    if !map.is_founded() || is_old {
-        return Vec::new();
+/// The possible next changes from `members` towards `assignment`, the best first. Empty if they match. In the system
+/// partition, all nodes without a vote are learners.
+fn steps(assignment: &Assignment, members: &Membership, is_system: bool) -> Vec<Change> {
+    let (Assignment { placement, nodes }, known) = (assignment, members.members());
+    let is_wanted = |node: &NodeId| placement.voters.contains(node) || is_system && nodes.contains_key(node);
+    let is_learner = |node: &NodeId| members.standing(*node) == Some(Standing::Learner);
+    let unwanted = known.keys().filter(|node| is_learner(node) && !is_wanted(node));
+    let mut steps: Vec<_> = unwanted.map(|&node| Change::Remove { node }).collect();
+    for (&node, now) in nodes
+        .iter()
+        .filter(|(node, _)| is_wanted(node) || known.contains_key(node))
+    {
+        let (address, priority) = (now.peer_address.clone(), now.priority);
+        match known.get(&node) {
+            None => steps.push(Change::AddLearner {
+                node,
+                address,
+                priority,
+            }),
+            Some(member) if member.address == address && member.priority == priority => {}
+            Some(_) => steps.push(Change::Update {
+                node,
+                address,
+                priority,
+            }),
+        }
     }
-    let known = members.members();
-    let updates = known.iter().filter_map(|(&node, member)| {
-        let now = map.nodes.get(&node)?;
-        let is_other = now.peer_address != member.address || now.priority != member.priority;
-        is_other.then(|| Change::Update {
-            node,
-            address: now.peer_address.clone(),
-            priority: now.priority,
-        })
-    });
-    let staying = || map.nodes.iter().filter(|(node, _)| map.stays(**node));
-    let additions = staying().filter(|(node, _)| !known.contains_key(node));
-    let additions = additions.map(|(&node, now)| Change::AddLearner {
-        node,
-        address: now.peer_address.clone(),
-        priority: now.priority,
-    });
-    let learners = staying().filter(|(node, _)| members.standing(**node) == Some(Standing::Learner));
-    let promotions = learners.map(|(&node, _)| Change::Promote { node });
-    let may_stay = |node: &NodeId| map.stays(*node) || is_system && map.nodes.contains_key(node);
-    let removals = known.keys().filter(|node| !may_stay(node));
-    let removals = removals.map(|&node| Change::Remove { node });
-    // A removal is complete when all partitions have a membership for a map with it. A partition without such a change
-    // writes an unchanged membership to confirm the revision.
-    let is_confirmed = is_system || map.leaving.values().all(|since| *since <= members.revision());
-    let confirmation = (!is_confirmed).then_some(Change::Confirm);
-    let steps = updates.chain(additions).chain(promotions).chain(removals);
-    steps.chain(confirmation).collect()
+    // A move never changes the number of voters, so the partition tolerates as many failures as before.
+    let missing: Vec<_> = placement
+        .voters
+        .iter()
+        .copied()
+        .filter(|node| !members.has_vote(*node))
+        .collect();
+    let surplus: Vec<_> = members
+        .voters()
+        .filter(|node| !placement.voters.contains(node))
+        .collect();
+    for new in missing.iter().copied().filter(is_learner) {
+        steps.extend(surplus.iter().map(|&old| Change::Replace { old, new }));
+        steps.extend((missing.len() > surplus.len()).then_some(Change::Promote { node: new }));
+    }
+    if surplus.len() > missing.len() {
+        steps.extend(surplus.iter().map(|&node| Change::Remove { node }));
+    }
+    // A move was taken back before it began. A later leader with the older placement must not begin it.
+    if steps.is_empty() && placement.is_moving() && members.revision() < placement.revision {
+        steps.push(Change::Confirm);
+    }
+    steps
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
-    use crate::map::{MapCommand, MapNode, MapOutcome};
-    use crate::types::{ClusterId, StorageId};
+    use crate::map::MapNode;
 
-    fn node(id: u64) -> MapNode {
-        MapNode {
-            storage_id: StorageId(id),
-            peer_address: address(id),
-            priority: 1,
-            ..MapNode::default()
-        }
-    }
-
-    fn address(id: u64) -> String {
-        format!("node-{id}:1")
-    }
-
-    fn three() -> (ClusterMap, Membership) {
-        let mut map = ClusterMap::default();
-        change(
-            &mut map,
-            MapCommand::Found {
-                cluster: ClusterId(1),
-                predecessor: None,
-                partitions: 1,
-                nodes: (1..=3).map(|id| (NodeId(id), node(id))).collect(),
-            },
-        );
-        (map, Membership::of_voters((1..=3).map(|id| (NodeId(id), address(id)))))
-    }
-
-    fn change(map: &mut ClusterMap, command: MapCommand) {
-        let outcome = map.apply(&command);
-        assert!(!matches!(outcome, MapOutcome::Refused(_)), "{outcome:?}");
-    }
-
-    /// Makes the first change, and completes it if it is a change of voters.
-    fn follow(map: &ClusterMap, members: &mut Membership, is_system: bool) -> Option<Change> {
-        let step = steps(map, members, is_system).into_iter().next()?;
-        let next = members.after(&step, map.revision).unwrap().unwrap();
-        *members = if next.is_joint() { next.after_joint() } else { next };
-        Some(step)
-    }
-
-    #[test]
-    fn a_node_that_is_admitted_becomes_a_learner_and_then_a_voter() {
-        let (mut map, mut members) = three();
-        assert_eq!(steps(&map, &members, false), []);
-        change(
-            &mut map,
-            MapCommand::Admit {
-                id: None,
-                node: node(4),
-            },
-        );
-        let added = follow(&map, &mut members, false);
-        assert!(matches!(added, Some(Change::AddLearner { node: NodeId(4), .. })));
-        assert_eq!(
-            follow(&map, &mut members, false),
-            Some(Change::Promote { node: NodeId(4) })
-        );
-        assert_eq!((follow(&map, &mut members, false), members.revision()), (None, 2));
-    }
-
-    #[test]
-    fn a_node_that_is_removed_leaves_the_system_partition_last() {
-        let (mut map, mut members) = three();
-        let (id, mut system) = (NodeId(3), members.clone());
-        change(&mut map, MapCommand::Remove { id });
-        assert_eq!(steps(&map, &system, true), []);
-        assert_eq!(follow(&map, &mut members, false), Some(Change::Remove { node: id }));
-        let since = map.leaving[&id];
-        change(&mut map, MapCommand::Forget { id, since });
-        assert_eq!(follow(&map, &mut system, true), Some(Change::Remove { node: id }));
-        assert_eq!(steps(&map, &members, false), []);
-    }
-
-    #[test]
-    fn a_leader_with_an_older_map_undoes_nothing() {
-        let (mut map, mut members) = three();
-        let old = map.clone();
-        change(
-            &mut map,
-            MapCommand::Admit {
-                id: None,
-                node: node(4),
-            },
-        );
-        follow(&map, &mut members, false);
-        assert_eq!(steps(&old, &members, false), []);
-    }
-
-    #[test]
-    fn a_node_that_is_kept_after_all_is_added_again() {
-        let (mut map, mut members) = three();
-        let id = NodeId(3);
-        change(&mut map, MapCommand::Remove { id });
-        follow(&map, &mut members, false);
-        change(&mut map, MapCommand::Keep { id });
-        follow(&map, &mut members, false);
-        assert_eq!(follow(&map, &mut members, false), Some(Change::Promote { node: id }));
-    }
-
-    #[test]
-    fn a_partition_that_never_had_the_node_confirms_the_removal_once() {
-        let (mut map, mut members) = three();
-        change(
-            &mut map,
-            MapCommand::Admit {
-                id: None,
-                node: node(4),
-            },
-        );
-        change(&mut map, MapCommand::Remove { id: NodeId(4) });
-        assert_eq!(follow(&map, &mut members, false), Some(Change::Confirm));
-        assert_eq!((steps(&map, &members, false), members.revision()), (vec![], 3));
-    }
-
-    #[test]
-    fn a_node_that_moved_is_updated_before_anything_else() {
-        let (mut map, mut members) = three();
-        let moved = MapNode {
-            peer_address: "elsewhere:1".to_owned(),
-            ..node(2)
+    /// All changes from the voters 1, 2 and 3 to `voters`, in a cluster of four nodes.
+    fn changes(voters: &[u64], is_system: bool) -> Vec<String> {
+        let address = |id| format!("n{id}:1");
+        let node = |id| {
+            (
+                NodeId(id),
+                MapNode {
+                    peer_address: address(id),
+                    priority: 1,
+                    ..MapNode::default()
+                },
+            )
         };
-        change(
-            &mut map,
-            MapCommand::Update {
-                id: NodeId(2),
-                node: moved,
-            },
+        let placement = Placement {
+            voters: voters.iter().copied().map(NodeId).collect(),
+            outgoing: [NodeId(9)].into(),
+            revision: 7,
+            ..Placement::default()
+        };
+        let assignment = Assignment {
+            placement: placement.into(),
+            nodes: Arc::new((1..=4).map(node).collect()),
+        };
+        let mut members = Membership::of_voters((1..=3).map(|id| (NodeId(id), address(id))));
+        let next = || {
+            let step = steps(&assignment, &members, is_system).into_iter().next()?;
+            let next = members.after(&step, 7).unwrap().unwrap();
+            members = if next.is_joint() { next.after_joint() } else { next };
+            Some(step.to_string())
+        };
+        std::iter::from_fn(next).collect()
+    }
+
+    #[test]
+    fn a_new_voter_is_a_learner_first() {
+        assert_eq!(
+            changes(&[1, 2, 3, 4], false),
+            ["add node 4 at n4:1", "give node 4 a vote"]
         );
-        change(&mut map, MapCommand::Remove { id: NodeId(3) });
-        assert!(matches!(follow(&map, &mut members, false), Some(Change::Update { .. })));
-        assert_eq!(members.members()[&NodeId(2)].address, "elsewhere:1");
+        assert_eq!(
+            changes(&[1, 2, 4], false),
+            ["add node 4 at n4:1", "move from node 3 to node 4"]
+        );
+    }
+
+    #[test]
+    fn only_the_system_partition_keeps_other_nodes_as_learners() {
+        assert_eq!(changes(&[1, 2], false), ["remove node 3"]);
+        assert_eq!(
+            changes(&[1, 2], true),
+            ["add node 4 at n4:1", "remove node 3", "add node 3 at n3:1"]
+        );
+    }
+
+    #[test]
+    fn a_move_that_is_taken_back_is_confirmed_in_the_log() {
+        assert_eq!(changes(&[1, 2, 3], false), ["confirm the members"]);
     }
 }

@@ -39,6 +39,11 @@ impl Core {
         self.checkpoints.complete(self.saved.applied.index);
     }
 
+    /// Whether the next flush removes entries for a checkpoint.
+    pub(super) fn can_cut_log(&self) -> bool {
+        self.raft.log().base().index < self.checkpoints.cut.min(self.raft.held_by_live())
+    }
+
     pub(super) fn state_saved(&mut self, mark: StateMark) {
         assert!(mark.applied >= self.saved.applied, "saved state never goes back");
         self.saved = mark;
@@ -50,15 +55,12 @@ impl Core {
     pub(super) fn save_state(&mut self, effects: &mut Effects) {
         let news = self.applied > self.saved.applied;
         let wanted = !self.checkpoints.waiting.is_empty();
-        let Keeping {
-            save_rows, save_ticks, ..
-        } = self.keeping;
-        let due = wanted || self.ticks_since_save >= save_ticks || self.machine.changes() >= save_rows;
+        let due = wanted || self.is_save_due || self.machine.changes() >= self.keeping.save_rows;
         if self.saving || !news || !due {
             return;
         }
         self.saving = true;
-        self.ticks_since_save = 0;
+        self.is_save_due = false;
         let mark = StateMark {
             applied: self.applied,
             log_time: self.log_time,

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use super::Core;
 use crate::limits;
-use crate::map::ClusterMap;
 use crate::partition::event::{AdminCallback, AdminRefusal};
 use crate::raft::{FollowerStatus, Membership, Standing};
 use crate::types::{NodeId, Term};
@@ -16,12 +15,6 @@ pub struct Members {
     pub newest: Arc<Membership>,
     /// The latest membership that is applied. Nodes that are missing in it are permanently removed.
     pub applied: Arc<Membership>,
-}
-
-impl Members {
-    fn is(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.newest, &other.newest) && Arc::ptr_eq(&self.applied, &other.applied)
-    }
 }
 
 /// The state of automatic leadership transfers to the preferred leader.
@@ -47,23 +40,21 @@ impl Core {
 
     /// The current memberships, if they have changed since the last call.
     pub(super) fn changed_members(&mut self) -> Option<Members> {
-        let now = self.members();
-        if self
-            .published_members
-            .as_ref()
-            .is_some_and(|published| published.is(&now))
-        {
+        let now = self.raft.log().memberships();
+        let is_same =
+            |known: &Members| Arc::ptr_eq(&known.newest, now.newest()) && Arc::ptr_eq(&known.applied, now.applied());
+        if self.published_members.as_ref().is_some_and(is_same) {
             return None;
         }
-        self.published_members = Some(now.clone());
-        Some(now)
+        self.published_members = Some(self.members());
+        self.published_members.clone()
     }
 
     /// Starts a transfer of leadership to a voter that is up to date, if there is one and no transfer or change of
     /// members is in progress. Returns whether a transfer was started.
-    pub(super) fn begin_retirement(&mut self, map: &ClusterMap) -> bool {
+    pub(super) fn begin_retirement(&mut self, staying: &[NodeId]) -> bool {
         let may_begin = self.raft.may_serve() && !self.raft.is_handing_over() && !self.raft.change_is_under_way();
-        let is_voter = |node| map.stays(node) && self.raft.membership().standing(node) == Some(Standing::Voter);
+        let is_voter = |node| staying.contains(&node) && self.raft.membership().standing(node) == Some(Standing::Voter);
         let followers = self.raft.follower_statuses().into_iter();
         let ready = followers.filter(|follower| may_begin && is_voter(follower.node) && self.is_close(follower));
         let successor = ready.max_by_key(|follower| follower.matched);
@@ -86,6 +77,7 @@ impl Core {
                 self.balance.chosen_in = Some(self.raft.term());
                 Some(to)
             }
+            Some(to) if !self.raft.membership().has_vote(to) => return reply(Err(AdminRefusal::NoVoter(to))),
             to => self.raft.transfer_leader_as_asked(to),
         };
         reply(to.ok_or(AdminRefusal::NoSuccessor));
@@ -98,33 +90,38 @@ impl Core {
 
     /// Restarts the interval until the next automatic transfer, after a change of role: a new leader may have been
     /// chosen on purpose.
-    pub(super) const fn restart_balance(&mut self) {
+    pub(super) fn restart_balance(&mut self) {
         self.balance.ticks = 0;
+        if self.following.placement().map(|placement| placement.voters[0]) == self.raft.leader() {
+            self.balance.backoff = 0;
+        }
     }
 
-    /// Transfers the leadership to the preferred replica at intervals, if that replica is up to date. So the leaders
-    /// are distributed over the nodes, and a node with low priority leads only if no other can. A leader that an
+    /// The voter that should lead in place of this replica according to the map, if it is live. A leader that an
     /// operator has chosen stays until it loses the leadership.
-    pub(super) fn balance(&mut self) {
-        let balance = &mut self.balance;
-        balance.ticks += 1;
-        if balance.ticks < limits::BALANCE_TICKS.max(balance.backoff) {
-            return;
+    pub(super) fn next_leader(&self) -> Option<FollowerStatus> {
+        let placement = self.following.placement().filter(|_| self.raft.may_serve())?;
+        let is_old = placement.revision < self.raft.membership().revision();
+        if placement.voters[0] == self.raft.id() || is_old || self.balance.chosen_in == Some(self.raft.term()) {
+            return None;
         }
-        balance.ticks = 0;
-        let preferred = self.raft.membership().preferred_leader(self.partition);
-        let is_leaving = preferred.is_some_and(|node| self.is_leaving(node));
-        let Some(preferred) = preferred.filter(|node| *node != self.raft.id() && !is_leaving) else {
-            self.balance.backoff = 0;
+        self.raft
+            .follower_statuses()
+            .into_iter()
+            .find(|follower| follower.node == placement.voters[0] && follower.is_live)
+    }
+
+    /// Transfers the leadership to [`Core::next_leader`] at intervals, if that replica is up to date.
+    pub(super) fn balance(&mut self) {
+        let next = self.next_leader();
+        let balance = &mut self.balance;
+        balance.ticks += u32::from(next.is_some());
+        let Some(next) = next.filter(|_| balance.ticks >= limits::BALANCE_TICKS.max(balance.backoff)) else {
             return;
         };
-        let is_chosen = self.balance.chosen_in == Some(self.raft.term());
-        if is_chosen || !self.raft.may_serve() || self.raft.change_is_under_way() || self.raft.disk_is_slow() {
-            return;
-        }
-        let followers = self.raft.follower_statuses();
-        let is_ready = |follower: &FollowerStatus| follower.node == preferred && self.is_close(follower);
-        if followers.iter().any(is_ready) && self.raft.transfer_leader_to(preferred) {
+        balance.ticks = 0;
+        let may_begin = self.is_close(&next) && !self.raft.change_is_under_way() && !self.raft.disk_is_slow();
+        if may_begin && self.raft.transfer_leader_to(next.node) {
             let backoff = limits::BALANCE_TICKS.max(2 * self.balance.backoff);
             self.balance.backoff = backoff.min(limits::BALANCE_TICKS_MAX);
         }

@@ -37,11 +37,8 @@ impl Core {
         if self.clock.is_some() && self.raft.log().writes_under_way() >= WRITES_UNDER_WAY_MAX {
             return;
         }
-        if self.clock.is_some()
-            && !self.commands.is_empty()
-            && let Some(opening) = self.machine.opening()
-        {
-            self.commands.push_front((opening, Reply::new(drop)));
+        if self.clock.is_some() && !self.commands.is_empty() {
+            self.open_state(now);
         }
         while !self.commands.is_empty() {
             let batch = self.take_batch(now);
@@ -148,6 +145,17 @@ impl Core {
         if self.machine.next_deadline().is_some() {
             self.propose(now, Batch::default());
             self.anchor = self.raft.log().last().index;
+        }
+    }
+
+    /// Proposes the opening command of the state machine. A new leader does not wait for a request with that, because
+    /// the command may come from a setting that the next leader does not have.
+    pub(super) fn open_state(&mut self, now: Now) {
+        if let Some(opening) = self.machine.opening() {
+            let mut batch = Batch::default();
+            self.pending.accept(opening.clone());
+            batch.push(opening, Reply::new(drop), Growth::default());
+            self.propose(now, batch);
         }
     }
 

@@ -2,12 +2,14 @@
 //!
 //! Rows that were stored before a restart are read first, so the transfer continues from there.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Finished;
+use crate::limits;
 use crate::machine::{NewMachine, StateMachine};
 use crate::partition::event::Event;
 use crate::partition::mailbox::Mailbox;
@@ -39,15 +41,22 @@ impl Receiver {
     ) -> Result<(), StorageError> {
         let (mut machine, after) = self.resume(&new_machine)?;
         self.report(after, None);
+        let mut writes = VecDeque::new();
         while let Some(rows) = arriving.recv().await {
             if let Err(error) = restore(&mut *machine, &rows) {
                 tracing::error!(partition = %self.partition, error, "cannot restore the rows of a snapshot");
                 self.mailbox.push(Event::SnapshotDropped(self.at));
-                return Ok(());
+                break;
             }
             let SnapshotRows { after, rows, end, .. } = rows;
             let after = rows.last().map_or(after, |(key, _)| key.clone());
-            if !self.keep(rows).await {
+            writes.push_back(self.keep(rows));
+            let left = if end.is_some() {
+                0
+            } else {
+                limits::SNAPSHOT_WRITES_MAX - 1
+            };
+            if !await_writes(&mut writes, left).await {
                 return Ok(());
             }
             if let Some(end) = end {
@@ -56,6 +65,8 @@ impl Receiver {
             }
             self.report(after, None);
         }
+        // The next transfer reads the stored rows.
+        await_writes(&mut writes, 0).await;
         Ok(())
     }
 
@@ -73,8 +84,8 @@ impl Receiver {
         })
     }
 
-    /// Stores rows durably. Returns false if the store has failed.
-    async fn keep(&self, rows: Vec<(Bytes, Bytes)>) -> bool {
+    /// Begins to store rows.
+    fn keep(&self, rows: Vec<(Bytes, Bytes)>) -> oneshot::Receiver<()> {
         let (done, kept) = oneshot::channel();
         self.state.stage(StageWrite {
             partition: self.partition,
@@ -82,13 +93,23 @@ impl Receiver {
             rows,
             done: Box::new(move || done.send(()).unwrap_or_default()),
         });
-        kept.await.is_ok()
+        kept
     }
 
     fn report(&self, after: Bytes, finished: Option<Finished>) {
         let (at, finished) = (self.at, finished.map(Box::new));
         self.mailbox.push(Event::SnapshotStaged { at, after, finished });
     }
+}
+
+/// Waits until at most `left` writes are not durable. Returns false if the store has failed.
+async fn await_writes(writes: &mut VecDeque<oneshot::Receiver<()>>, left: usize) -> bool {
+    for write in writes.drain(..writes.len().saturating_sub(left)) {
+        if write.await.is_err() {
+            return false;
+        }
+    }
+    true
 }
 
 fn restore(machine: &mut dyn StateMachine, rows: &SnapshotRows) -> Result<(), String> {

@@ -128,7 +128,7 @@ fn refusals_name_the_value() {
     };
     assert!(matches!(one.after(&same, 1), Err(ChangeError::AddressUsed { .. })));
     let full = (2..=limits::NODES_MAX as u64).fold(one, |membership, node| step(&membership, &add(node)));
-    assert_eq!(full.after(&add(100), 100), Err(ChangeError::Full));
+    assert_eq!(full.after(&add(1000), 1000), Err(ChangeError::Full));
 }
 
 #[test]

@@ -19,7 +19,7 @@ use crate::types::{ClusterId, FeatureLevel, Incarnation, NodeId, PastLife, Stora
 
 const META: TableDefinition<&str, &str> = TableDefinition::new("meta");
 /// The format of both files. A version of kapu with another format increments it.
-const FORMAT: u64 = 6;
+const FORMAT: u64 = 7;
 /// In the log's file: the state's file was created, so it must exist.
 const STATE_CREATED: &str = "state_created";
 /// In the log's file: the members of the cluster at its founding, in hexadecimal.

@@ -10,7 +10,10 @@ use proptest::prelude::*;
 use crate::hlc::Hlc;
 use crate::limits;
 use crate::map::{ClusterMap, MapCommand, MapNode};
-use crate::raft::{Body, Entry, FollowerStatus, Membership, Message, Position, Role, SnapshotEnd, SnapshotRows};
+use crate::raft::{
+    Body, Entry, FollowerStatus, Leadership, Membership, Message, NodeHeartbeat, Position, Role, SnapshotEnd,
+    SnapshotRows,
+};
 use crate::status::{NodeInfo, PartitionStatus};
 use crate::types::*;
 use crate::wire::frame::{FrameId, Greeting};
@@ -28,7 +31,7 @@ fn position() -> impl Strategy<Value = Position> {
 }
 
 pub fn membership() -> impl Strategy<Value = Membership> {
-    prop::collection::btree_map(1..100_u64, "[a-z0-9.:]{1,40}", 0..=limits::NODES_MAX)
+    prop::collection::btree_map(1..100_u64, "[a-z0-9.:]{1,40}", 0..=limits::PARTITION_MEMBERS_MAX)
         .prop_map(|voters| Membership::of_voters(voters.into_iter().map(|(node, address)| (NodeId(node), address))))
 }
 
@@ -88,6 +91,27 @@ fn append() -> impl Strategy<Value = (Body, u64)> {
     })
 }
 
+fn partition() -> impl Strategy<Value = PartitionId> {
+    (0..=limits::PARTITIONS_MAX).prop_map(PartitionId)
+}
+
+fn node_heartbeat() -> impl Strategy<Value = NodeHeartbeat> {
+    let led = (partition(), position(), counter().prop_map(Index), counter(), counter());
+    let led = led.prop_map(|(partition, commit, compact, placed, requests)| Leadership {
+        partition,
+        commit,
+        compact,
+        placed,
+        requests,
+    });
+    let followed = prop::collection::vec((partition(), counter().prop_map(Term)), 0..4);
+    (prop::collection::vec(led, 0..4).prop_map(Arc::from), followed).prop_map(|(led, followed)| NodeHeartbeat {
+        disk_hangs: followed.is_empty(),
+        led,
+        followed,
+    })
+}
+
 fn body() -> impl Strategy<Value = (Body, u64)> {
     let plain = prop_oneof![
         position().prop_map(|last| Body::PreVote { last }),
@@ -115,14 +139,18 @@ fn body() -> impl Strategy<Value = (Body, u64)> {
             at,
             after: after.into()
         }),
+        Just(Body::SnapshotWanted),
+        Just(Body::VacateRequest),
+        node_heartbeat().prop_map(|said| Body::NodeHeartbeat(said.into())),
         snapshot_rows().prop_map(|rows| Body::SnapshotRows(Box::new(rows))),
     ];
-    prop_oneof![4 => plain.prop_map(|body| (body, 0)), 1 => append()]
+    let removed = position().prop_map(|at| (Body::Removed { at }, at.term.0));
+    prop_oneof![12 => plain.prop_map(|body| (body, 0)), 3 => append(), 1 => removed]
 }
 
 /// The cluster of a sender, or its greeting if it belongs to none.
 fn membership_of_sender() -> impl Strategy<Value = (ClusterId, Option<Greeting>)> {
-    let founders = prop::collection::btree_set(any::<u64>().prop_map(NodeId), 0..=limits::NODES_MAX);
+    let founders = prop::collection::btree_set(any::<u64>().prop_map(NodeId), 0..=limits::PARTITION_MEMBERS_MAX);
     let greeting = (founders, any::<u32>(), any::<u64>()).prop_map(|(founders, partitions, pledge)| Greeting {
         founders,
         partitions,
@@ -165,6 +193,8 @@ fn header() -> impl Strategy<Value = FrameHeader> {
                     peer_address,
                     priority: 1,
                     level: FeatureLevel::CURRENT,
+                    zone: "a".to_owned(),
+                    replication: Some(3),
                 },
                 earlier,
                 overrules: sequence % 2 == 1,
@@ -206,6 +236,12 @@ pub fn node_info() -> impl Strategy<Value = NodeInfo> {
         peer_address,
         priority,
         is_leaving,
+        is_draining: node % 2 == 0,
+        zone: priority.to_string(),
+        moves: priority.into(),
+        load: !node,
+        replicas: 7,
+        leaderless: 2,
     })
 }
 
@@ -250,6 +286,8 @@ pub fn map_node() -> impl Strategy<Value = MapNode> {
             peer_address,
             priority,
             level: FeatureLevel(level),
+            zone: level.to_string(),
+            replication: (priority > 9).then_some(1 + usize::from(priority % 5)),
         },
     )
 }
@@ -259,7 +297,7 @@ fn cluster_id() -> impl Strategy<Value = ClusterId> {
 }
 
 pub fn cluster_map() -> impl Strategy<Value = ClusterMap> {
-    let nodes = prop::collection::btree_map(1..50_u64, (map_node(), 0..3_u64), 0..=limits::NODES_MAX);
+    let nodes = prop::collection::btree_map(1..50_u64, (map_node(), 0..3_u64), 0..=limits::PARTITION_MEMBERS_MAX);
     let ids = prop::collection::vec(1..99_u64, 0..20);
     let numbers = (counter(), any::<u32>(), 0..=limits::PARTITIONS_MAX);
     let predecessors = prop::collection::vec(cluster_id(), 0..=limits::PREDECESSORS_MAX);
@@ -270,6 +308,9 @@ pub fn cluster_map() -> impl Strategy<Value = ClusterMap> {
             revision,
             level: FeatureLevel(level),
             partitions,
+            draining: nodes.keys().copied().step_by(2).map(NodeId).collect(),
+            replication: 3,
+            placements: Vec::new(),
             given: nodes.keys().copied().chain(ids).map(NodeId).collect(),
             leaving: nodes
                 .iter()
@@ -282,7 +323,11 @@ pub fn cluster_map() -> impl Strategy<Value = ClusterMap> {
 }
 
 pub fn map_command() -> impl Strategy<Value = MapCommand> {
-    let nodes = prop::collection::btree_map((1..50_u64).prop_map(NodeId), map_node(), 1..=limits::NODES_MAX);
+    let nodes = prop::collection::btree_map(
+        (1..50_u64).prop_map(NodeId),
+        map_node(),
+        1..=limits::PARTITION_MEMBERS_MAX,
+    );
     let id = || (1..=limits::COUNTER_MAX).prop_map(NodeId);
     prop_oneof![
         (
@@ -300,6 +345,12 @@ pub fn map_command() -> impl Strategy<Value = MapCommand> {
         (prop::option::of(id()), map_node()).prop_map(|(id, node)| MapCommand::Admit { id, node }),
         (id(), map_node()).prop_map(|(id, node)| MapCommand::Update { id, node }),
         id().prop_map(|id| MapCommand::Remove { id }),
+        id().prop_map(|id| MapCommand::Drain { id }),
+        (counter(), partition(), partition(), id()).prop_map(|(revision, moved, placed, id)| MapCommand::Place {
+            revision,
+            moved: vec![moved],
+            voters: vec![(placed, vec![id])]
+        }),
         id().prop_map(|id| MapCommand::Keep { id }),
         (id(), any::<u64>()).prop_map(|(id, since)| MapCommand::Forget { id, since }),
         (id(), cluster_id()).prop_map(|(id, cluster)| MapCommand::Recover { id, cluster }),

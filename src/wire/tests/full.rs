@@ -26,7 +26,12 @@ fn partition(partition: u32) -> PartitionStatus {
         matched: Index(u64::MAX),
         is_live: true,
     };
-    let voters = nodes(limits::NODES_MAX).map(|node| (node, address()));
+    let members = if partition == limits::PARTITIONS_MAX {
+        limits::NODES_MAX
+    } else {
+        limits::PARTITION_MEMBERS_MAX
+    };
+    let voters = nodes(members).map(|node| (node, address()));
     PartitionStatus {
         partition: PartitionId(partition),
         role: Role::PreCandidate,
@@ -38,19 +43,25 @@ fn partition(partition: u32) -> PartitionStatus {
         durable: Index(u64::MAX),
         base: Index(u64::MAX),
         membership: Arc::new(Membership::of_voters(voters)),
-        followers: nodes(limits::NODES_MAX).map(follower).collect(),
+        followers: nodes(members).map(follower).collect(),
         applied_at: Some(Hlc(u64::MAX)),
         state_bytes: u64::MAX,
     }
 }
 
-fn status() -> NodeStatus {
+fn status(partitions: u32) -> NodeStatus {
     let info = |node| NodeInfo {
         node,
         client_address: address(),
         peer_address: address(),
         priority: u8::MAX,
         is_leaving: true,
+        is_draining: true,
+        zone: "z".repeat(limits::ZONE_BYTES_MAX),
+        moves: u32::MAX,
+        load: u64::MAX,
+        replicas: u32::MAX,
+        leaderless: u32::MAX,
     };
     NodeStatus {
         cluster: "c".repeat(limits::CLUSTER_BYTES_MAX),
@@ -59,11 +70,12 @@ fn status() -> NodeStatus {
         security: Default::default(),
         waits_for: String::new(),
         map_revision: u64::MAX,
+        replication: u32::MAX,
         level: FeatureLevel(u32::MAX),
         node_id: NodeId(u64::MAX),
         client_address: address(),
         nodes: nodes(limits::STATUS_NODES_MAX).map(info).collect(),
-        partitions: (0..limits::PARTITIONS_MAX).map(partition).collect(),
+        partitions: (0..partitions).map(partition).collect(),
         system: Some(partition(limits::PARTITIONS_MAX)),
         clocks_ahead: nodes(limits::STATUS_NODES_MAX).map(|node| (node, u64::MAX)).collect(),
         state_bytes_max: u64::MAX,
@@ -73,7 +85,7 @@ fn status() -> NodeStatus {
 /// Regression: the status was longer than the limit of clients, and all `kapu node` commands failed.
 #[test]
 fn a_status_at_every_limit_is_accepted() {
-    let status = status();
+    let status = status(limits::PARTITIONS_MAX);
     let bytes = encode_status(status.clone()).encode_to_vec();
     assert!(bytes.len() <= limits::STATUS_BYTES_MAX, "{} bytes", bytes.len());
     let of_partition = encode_status(status.clone()).partitions[0].encoded_len();
@@ -87,7 +99,7 @@ fn a_status_at_every_limit_is_accepted() {
 /// One of nine nodes is being replaced: some partitions have the old node, others the new one.
 #[test]
 fn a_status_may_name_more_nodes_than_a_cluster_has() {
-    let mut status = status();
+    let mut status = status(1);
     status.nodes.truncate(limits::NODES_MAX + 1);
     assert_eq!(decode_status(encode_status(status.clone())), Ok(status));
 }
@@ -95,7 +107,7 @@ fn a_status_may_name_more_nodes_than_a_cluster_has() {
 /// It also contains the clocks of peers that were removed long ago.
 #[test]
 fn a_status_leaves_out_what_a_client_would_refuse() {
-    let mut status = status();
+    let mut status = status(1);
     status.nodes.extend_from_within(..1);
     status.clocks_ahead.extend_from_within(..1);
     let decoded = decode_status(encode_status(status)).unwrap();

@@ -1,0 +1,219 @@
+//! What the heartbeats of all nodes say: who leads each partition, with what load, and which nodes are silent.
+//!
+//! Each node has all of it, so it can forward any request, and plan placements as soon as it leads the system
+//! partition. These are only hints: a wrong leader refuses a request. Time is counted in ticks, so a node that was
+//! paused does not conclude that the others are lost.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::clock::millis;
+use crate::config::NodeConfig;
+use crate::map::{ClusterMap, Health, Report};
+use crate::raft::Leadership;
+use crate::types::{NodeId, PartitionId, Term};
+
+/// The load of a partition is a moving average over about this number of election timeouts.
+const LOAD_PERIODS: u64 = 8;
+
+pub struct Directory {
+    state: Mutex<State>,
+    new_leaders: watch::Sender<()>,
+    election_ticks: u64,
+    tick: Duration,
+    replace_after: Duration,
+}
+
+struct State {
+    tick: u64,
+    /// By partition.
+    claims: Vec<Claim>,
+    members: BTreeMap<NodeId, Member>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Member {
+    /// The ticks since its last heartbeat that counts.
+    silent_ticks: u32,
+    /// Its heartbeats do not count before this tick, because one of its event loops has reported a hung disk.
+    hangs_until: u64,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Claim {
+    leader: NodeId,
+    said: Leadership,
+    /// From this tick on, the claim does not count: the leader may hang, and requests to it would be lost.
+    until: u64,
+    /// The requests of the last [`LOAD_PERIODS`], approximately.
+    requests: u64,
+}
+
+impl Directory {
+    pub fn new(config: &NodeConfig) -> Self {
+        let state = State {
+            tick: 0,
+            claims: vec![Claim::default(); config.partitions as usize + 1],
+            members: BTreeMap::new(),
+        };
+        Self {
+            state: state.into(),
+            new_leaders: watch::Sender::new(()),
+            election_ticks: config.election_ticks.into(),
+            tick: config.tick,
+            replace_after: config.replace_after,
+        }
+    }
+
+    /// Follows the members of `map`. A new one is silent until its first heartbeat.
+    pub fn set_map(&self, map: &ClusterMap) {
+        let new = Member {
+            silent_ticks: u32::try_from(2 * self.election_ticks).unwrap_or_default(),
+            hangs_until: 0,
+        };
+        let members = &mut self.lock().members;
+        *members = map
+            .nodes
+            .keys()
+            .map(|node| (*node, members.get(node).copied().unwrap_or(new)))
+            .collect();
+    }
+
+    pub fn tick(&self) {
+        let mut state = self.lock();
+        state.tick += 1;
+        for member in state.members.values_mut() {
+            member.silent_ticks = member.silent_ticks.saturating_add(1);
+        }
+        if state.tick.is_multiple_of(self.election_ticks) {
+            state
+                .claims
+                .iter_mut()
+                .for_each(|claim| claim.requests -= claim.requests.div_ceil(LOAD_PERIODS));
+        }
+    }
+
+    /// Records a heartbeat, which may be one of this node.
+    pub fn record(&self, leader: NodeId, led: &[Leadership], disk_hangs: bool) {
+        let mut state = self.lock();
+        let (tick, mut has_news) = (state.tick, false);
+        match state.members.get_mut(&leader) {
+            Some(member) if disk_hangs => member.hangs_until = tick + self.election_ticks,
+            Some(member) if tick >= member.hangs_until => member.silent_ticks = 0,
+            _ => {}
+        }
+        for &said in led {
+            let claim = state.claims.get_mut(said.partition.0 as usize);
+            let Some(claim) = claim.filter(|claim| claim.said.commit <= said.commit) else {
+                continue;
+            };
+            if claim.said.commit.term == said.commit.term && tick < claim.until {
+                claim.requests += said.requests.saturating_sub(claim.said.requests).min(u32::MAX.into());
+            } else {
+                has_news = true;
+            }
+            (claim.leader, claim.said, claim.until) = (leader, said, tick + self.election_ticks);
+        }
+        self.new_leaders.send_if_modified(|()| has_news);
+    }
+
+    /// The leader of a partition, with its term.
+    pub fn leader(&self, partition: PartitionId) -> Option<(NodeId, Term)> {
+        let state = self.lock();
+        let claim = state.claims.get(partition.0 as usize)?;
+        (state.tick < claim.until).then_some((claim.leader, claim.said.commit.term))
+    }
+
+    /// Notifies when any partition has a new leader.
+    pub fn new_leaders(&self) -> watch::Receiver<()> {
+        self.new_leaders.subscribe()
+    }
+
+    /// By partition: its leader, if it has one, and what that has reported.
+    pub fn reports(&self) -> Vec<Option<Report>> {
+        let (state, period_ms) = (
+            self.lock(),
+            LOAD_PERIODS * self.election_ticks * millis(self.tick).max(1),
+        );
+        let report = |claim: &Claim| Report {
+            leader: claim.leader,
+            placed: claim.said.placed,
+            load: claim.requests * 1000 / period_ms,
+        };
+        state
+            .claims
+            .iter()
+            .map(|claim| (state.tick < claim.until).then(|| report(claim)))
+            .collect()
+    }
+
+    pub fn health(&self, node: NodeId) -> Health {
+        match self.lock().members.get(&node).map(|member| member.silent_ticks) {
+            Some(ticks) if u64::from(ticks) < 2 * self.election_ticks => Health::Live,
+            Some(ticks) if self.tick * ticks >= self.replace_after => Health::Lost,
+            _ => Health::Silent,
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::ELECTION_TICKS;
+
+    fn said(term: u64, requests: u64) -> [Leadership; 1] {
+        let mut said = Leadership {
+            requests,
+            ..Leadership::default()
+        };
+        said.commit.term = Term(term);
+        [said]
+    }
+
+    #[test]
+    fn the_leader_of_the_latest_term_counts_until_it_is_silent() {
+        let directory = Directory::new(&NodeConfig::newcomer(NodeId(3), "a:1"));
+        for (node, term) in [(1, 4), (2, 5), (1, 4)] {
+            directory.record(NodeId(node), &said(term, 0), false);
+        }
+        assert_eq!(directory.leader(PartitionId(0)), Some((NodeId(2), Term(5))));
+        (0..ELECTION_TICKS).for_each(|_| directory.tick());
+        assert_eq!(directory.leader(PartitionId(0)), None);
+    }
+
+    #[test]
+    fn a_node_whose_disk_hangs_counts_as_silent() {
+        let (directory, node) = (Directory::new(&NodeConfig::newcomer(NodeId(3), "a:1")), NodeId(1));
+        directory.set_map(&ClusterMap {
+            nodes: [(node, Default::default())].into(),
+            ..ClusterMap::default()
+        });
+        for (disk_hangs, health) in [(true, Health::Silent), (false, Health::Live)] {
+            for _ in 0..3 * ELECTION_TICKS {
+                directory.tick();
+                directory.record(node, &[], false);
+                directory.record(node, &[], disk_hangs);
+            }
+            assert_eq!(directory.health(node), health);
+        }
+    }
+
+    #[test]
+    fn the_load_is_in_requests_per_second_and_survives_a_change_of_leader() {
+        let directory = Directory::new(&NodeConfig::newcomer(NodeId(3), "a:1"));
+        for tick in 0..1019 {
+            directory.tick();
+            directory.record(NodeId(1), &said(1, 20 * tick), false);
+        }
+        directory.record(NodeId(2), &said(2, 1 << 30), false);
+        let load = directory.reports()[0].unwrap().load;
+        assert!((950..=1050).contains(&load), "{load}");
+    }
+}

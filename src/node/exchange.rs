@@ -1,0 +1,106 @@
+//! Connects the partitions of a node with its network and with the cluster map.
+
+use std::sync::Arc;
+
+use crate::config::NodeConfig;
+use crate::map::{Assignment, ClusterMap};
+use crate::network::MessageSink;
+use crate::node::directory::Directory;
+use crate::node::mailboxes::Mailboxes;
+use crate::node::roster::NodeRoster;
+use crate::partition::mailbox::{Inbox, LoopSender, Queues};
+use crate::partition::sleepers::Heartbeats;
+use crate::partition::{Event, Outbound};
+use crate::raft::{Body, Message, NodeHeartbeat};
+use crate::types::{NodeId, PartitionId, Term};
+
+pub struct Exchange {
+    own: NodeId,
+    pub mailboxes: Arc<Mailboxes>,
+    loops: Vec<LoopSender>,
+    pub roster: Arc<NodeRoster>,
+    pub directory: Arc<Directory>,
+}
+
+impl Exchange {
+    /// Also returns the inbox of each event loop.
+    pub fn new(config: &NodeConfig, event_loops: usize, roster: NodeRoster) -> (Arc<Self>, Vec<Inbox>) {
+        let queues = Queues::new(config.partitions as usize + 1, event_loops);
+        let exchange = Self {
+            own: config.node_id,
+            mailboxes: Mailboxes::new(queues.mailboxes).into(),
+            loops: queues.ticks,
+            roster: roster.into(),
+            directory: Directory::new(config).into(),
+        };
+        (exchange.into(), queues.inboxes)
+    }
+
+    pub fn tick(&self) {
+        self.directory.tick();
+        self.loops.iter().for_each(LoopSender::tick);
+    }
+
+    /// Passes a new map on. Only partitions with a new placement wake.
+    pub fn set_map(&self, map: &Arc<ClusterMap>) {
+        let (old, nodes) = (self.roster.map(), Arc::new(map.nodes.clone()));
+        self.roster.set_map(map);
+        self.directory.set_map(map);
+        for (number, (placement, mailbox)) in map.placements.iter().zip(self.mailboxes.all()).enumerate() {
+            if old.placements.get(number) != Some(placement) {
+                mailbox.push(Event::Assigned(Assignment {
+                    placement: Arc::clone(placement),
+                    nodes: Arc::clone(&nodes),
+                }));
+            }
+        }
+    }
+}
+
+impl MessageSink for Exchange {
+    fn deliver(&self, partition: PartitionId, message: Message) {
+        if let Body::NodeHeartbeat(heartbeat) = &message.body {
+            self.directory
+                .record(message.from, &heartbeat.led, heartbeat.disk_hangs);
+            self.loops
+                .iter()
+                .for_each(|event_loop| event_loop.deliver(message.from, heartbeat));
+        } else if let Some(mailbox) = self.mailboxes.get(partition) {
+            mailbox.deliver(message);
+        }
+    }
+}
+
+impl Outbound for Exchange {
+    fn send(&self, messages: Vec<(PartitionId, Message)>) {
+        self.roster.peers().send(messages);
+    }
+
+    fn send_heartbeats(
+        &self,
+        Heartbeats {
+            disk_hangs,
+            led,
+            mut followed,
+        }: Heartbeats,
+    ) {
+        self.directory.record(self.own, &led, disk_hangs);
+        let message = |to| {
+            let heartbeat = NodeHeartbeat {
+                disk_hangs,
+                led: Arc::clone(&led),
+                followed: followed.remove(&to).unwrap_or_default(),
+            };
+            (
+                PartitionId(0),
+                Message {
+                    from: self.own,
+                    to,
+                    term: Term(0),
+                    body: Body::NodeHeartbeat(heartbeat.into()),
+                },
+            )
+        };
+        self.send(self.roster.peers().nodes().into_iter().map(message).collect());
+    }
+}
