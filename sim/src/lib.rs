@@ -42,5 +42,6 @@ pub mod mutants;
 pub mod process;
 pub mod regressions;
 pub mod say;
+pub mod scale;
 pub mod shrink;
 pub mod swarm;

@@ -31,6 +31,8 @@ enum Command {
     Shrink(kapu_sim::shrink::Shrink),
     /// Shows which checker finds each mutant, and after how many seeds
     Mutants(kapu_sim::mutants::Mutants),
+    /// Shows how the throughput grows with the number of nodes
+    Scale(kapu_sim::scale::Scale),
 }
 
 /// The time of log lines: that of the simulation, in seconds.
@@ -61,5 +63,6 @@ fn main() -> ExitCode {
         Command::Swarm(swarm) => swarm.execute(),
         Command::Shrink(shrink) => shrink.execute(),
         Command::Mutants(mutants) => mutants.execute(),
+        Command::Scale(scale) => scale.execute(),
     }
 }
