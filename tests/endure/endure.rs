@@ -25,6 +25,7 @@ mod cycles;
 mod locks;
 mod measure;
 mod members;
+mod placement;
 mod stopped;
 
 use std::process::ExitCode;
@@ -36,7 +37,7 @@ use kapu::cli::signals::Signals;
 /// Command-line arguments.
 #[derive(Debug, Parser)]
 struct Args {
-    /// The parts, in order: members, locks, cycles, stopped
+    /// The parts, in order: members, nine, large, locks, cycles, stopped
     #[arg(required = true)]
     parts: Vec<String>,
     #[arg(long, default_value_t = 64)]
@@ -81,10 +82,12 @@ async fn run(args: &Args) {
     for part in &args.parts {
         match part.as_str() {
             "members" => members::run(args).await,
+            "nine" => placement::nine(args).await,
+            "large" => placement::large(args).await,
             "locks" => locks::run(args).await,
             "cycles" => cycles::run(args).await,
             "stopped" => stopped::run(args).await,
-            other => panic!("{other:?} is no part; give members, locks, cycles or stopped"),
+            other => panic!("{other:?} is no part; give members, nine, large, locks, cycles or stopped"),
         }
     }
 }
