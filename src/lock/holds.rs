@@ -4,8 +4,8 @@
 //! collisions by their choice of names, and no insertion rehashes a million locks. The rules of locking are in
 //! [`super::table`].
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use super::by_session::BySession;
@@ -62,13 +62,24 @@ impl Hold {
         !self.is_lost && self.owner == *owner && is_same
     }
 
-    /// The key in the order of lease ends. It is unique because it contains the fencing token.
-    const fn deadline(&self) -> Deadline {
-        (self.lease_end, self.fencing_token)
+    /// The hold after its owner has lost it. It keeps the lock closed for the rest of the lease, and for the delay.
+    pub fn into_lost(self) -> Self {
+        let delay_ms = if self.is_confirmed { self.lock_delay_ms } else { 0 };
+        Self {
+            lease_end: self.lease_end.after(delay_ms.into()),
+            is_lost: true,
+            ..self
+        }
+    }
+
+    /// The key in the order of lease ends.
+    fn deadline(&self, resource: &Resource) -> Deadline {
+        (self.lease_end, self.fencing_token, resource.clone())
     }
 }
 
-type Deadline = (LogTime, FencingToken);
+/// The token alone is not unique: a restored backup may bring holds of several partitions together.
+type Deadline = (LogTime, FencingToken, Resource);
 
 /// All holds.
 ///
@@ -78,7 +89,7 @@ type Deadline = (LogTime, FencingToken);
 #[derive(Clone, Debug, Default)]
 pub(super) struct Holds {
     by_name: BTreeMap<Resource, Holders>,
-    by_deadline: BTreeMap<Deadline, Resource>,
+    by_deadline: BTreeSet<Deadline>,
     /// The holds of sessions, without those that are lost.
     pub by_session: BySession<(Resource, Slot)>,
     /// Their number.
@@ -199,7 +210,7 @@ impl Holds {
     pub fn admits(&self, resource: &Resource, hold: &Hold) -> bool {
         free_slot(self.of(resource.as_str()), hold.permits).is_some()
             && self.get(resource, hold.slot).is_none()
-            && !self.by_deadline.contains_key(&hold.deadline())
+            && !self.by_deadline.contains(&hold.deadline(resource))
     }
 
     /// Adds a hold.
@@ -210,8 +221,8 @@ impl Holds {
         if !hold.is_lost {
             self.by_session.insert(&hold.owner, || (resource.clone(), hold.slot));
         }
-        let other = self.by_deadline.insert(hold.deadline(), resource.clone());
-        assert!(other.is_none(), "a fencing token is never given twice");
+        let is_new = self.by_deadline.insert(hold.deadline(&resource));
+        assert!(is_new, "a fencing token is never given twice");
         match self.by_name.entry(resource) {
             Entry::Vacant(entry) => _ = entry.insert(Holders::One(hold)),
             Entry::Occupied(mut entry) => {
@@ -240,8 +251,8 @@ impl Holds {
             Holders::Many(holds) if holds.len() > 1 => holds.remove(place),
             _ => entry.remove().into_only(),
         };
-        let deadline = self.by_deadline.remove(&hold.deadline());
-        assert_eq!(deadline.as_ref(), Some(resource), "each hold has its deadline");
+        let had_deadline = self.by_deadline.remove(&hold.deadline(resource));
+        assert!(had_deadline, "each hold has its deadline");
         let cost = cost(resource, &hold.owner, &hold.info);
         (self.holds, self.bytes) = (self.holds - 1, self.bytes - cost);
         self.owner_changes.add(&hold.owner, Change::Ended);
@@ -267,12 +278,11 @@ impl Holds {
     ) -> FencingToken {
         let hold = self.by_name.get_mut(resource).and_then(|holders| holders.get_mut(slot));
         let hold = hold.expect("only a held lock is prolonged");
-        let name = self.by_deadline.remove(&hold.deadline());
+        let old = self.by_deadline.take(&hold.deadline(resource));
+        let (_, fencing_token, name) = old.expect("each hold has its deadline");
         hold.lease_end = lease_end;
         hold.is_confirmed |= confirms;
-        self.by_deadline
-            .insert(hold.deadline(), name.expect("each hold has its deadline"));
-        let fencing_token = hold.fencing_token;
+        self.by_deadline.insert((lease_end, fencing_token, name));
         self.assert_paired();
         fencing_token
     }
@@ -282,15 +292,14 @@ impl Holds {
         if self.first_lease_end()? > now {
             return None;
         }
-        let ((_, fencing_token), resource) = self.by_deadline.first_key_value()?;
-        let (fencing_token, resource) = (*fencing_token, resource.clone());
+        let (_, fencing_token, resource) = self.by_deadline.first()?.clone();
         let hold = self.remove(&resource, |hold| hold.fencing_token == fencing_token);
         Some((resource, hold.expect("each deadline has its hold")))
     }
 
     /// The earliest lease end.
     pub fn first_lease_end(&self) -> Option<LogTime> {
-        self.by_deadline.first_key_value().map(|((end, _), _)| *end)
+        self.by_deadline.first().map(|(end, ..)| *end)
     }
 
     /// The approximate memory of all holds, in bytes.

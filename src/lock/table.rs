@@ -50,7 +50,7 @@ pub struct Table {
     keeps_events: bool,
     /// The holds that were added since the last call of [`Table::take_changes`], and still exist. Most holds end before
     /// that call, and their tokens are much faster to compare than their names.
-    unsaved: BTreeMap<FencingToken, (Resource, Slot)>,
+    unsaved: BTreeSet<(FencingToken, Resource, Slot)>,
     /// The saved holds that have changed or ended since that call.
     changed: BTreeSet<(Resource, Slot)>,
     /// The waiters that have changed since that call, and whether they may have a saved row.
@@ -420,12 +420,12 @@ impl Table {
     }
 
     fn insert_hold(&mut self, resource: &Resource, hold: Hold) {
-        self.unsaved.insert(hold.fencing_token, (resource.clone(), hold.slot));
+        self.unsaved.insert((hold.fencing_token, resource.clone(), hold.slot));
         self.holds.insert(resource.clone(), hold);
     }
 
     fn note_ended(&mut self, resource: &Resource, hold: &Hold) {
-        if self.unsaved.remove(&hold.fencing_token).is_none() {
+        if !self.unsaved.remove(&(hold.fencing_token, resource.clone(), hold.slot)) {
             self.changed.insert((resource.clone(), hold.slot));
         }
     }

@@ -71,7 +71,7 @@ impl Table {
 
     pub(super) fn set_lease_end(&mut self, resource: &Resource, slot: Slot, lease_end: LogTime, confirms: bool) {
         let fencing_token = self.holds.set_lease_end(resource, slot, lease_end, confirms);
-        if !self.unsaved.contains_key(&fencing_token) {
+        if !self.unsaved.contains(&(fencing_token, resource.clone(), slot)) {
             self.changed.insert((resource.clone(), slot));
         }
         self.renew_session(resource, lease_end);

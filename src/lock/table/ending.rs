@@ -77,12 +77,7 @@ impl Table {
     /// Reports a hold that has ended without a release. If its owner wants a delay after that, it returns as a lost
     /// hold, and keeps the lock closed. The delay counts from the end of the lease.
     pub(super) fn lose(&mut self, kind: EventKind, resource: &Resource, hold: Hold) {
-        let delay_ms = if hold.is_confirmed { hold.lock_delay_ms } else { 0 };
-        let lost = Hold {
-            lease_end: hold.lease_end.after(delay_ms.into()),
-            is_lost: true,
-            ..hold
-        };
+        let lost = hold.into_lost();
         self.report(kind, resource, &lost);
         if lost.lease_end > self.now {
             self.insert_hold(resource, lost);

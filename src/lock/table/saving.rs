@@ -27,7 +27,11 @@ impl Table {
             rows.push(rows::encode_counter(self.last_token, self.paused_until));
         }
         let mut changed = mem::take(&mut self.changed);
-        changed.extend(mem::take(&mut self.unsaved).into_values());
+        changed.extend(
+            mem::take(&mut self.unsaved)
+                .into_iter()
+                .map(|(_, resource, slot)| (resource, slot)),
+        );
         let row = |(resource, slot): &(Resource, Slot)| match self.holds.get(resource, *slot) {
             Some(hold) => rows::encode_hold(resource, hold),
             None => rows::encode_ended(resource, *slot),
