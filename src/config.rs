@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::clock::millis;
 use crate::limits;
-use crate::types::{NodeId, list_nodes};
+use crate::types::{FeatureLevel, NodeId, list_nodes};
 pub use error::ConfigError;
 
 /// The default name of a cluster.
@@ -95,6 +95,9 @@ pub struct NodeConfig {
     pub lock_waiters_max: NonZeroUsize,
     /// The number of callers that wait for the events of one partition.
     pub watchers_max: usize,
+    /// The node behaves like a version with this feature level. So the cluster does not rise above it, and that version
+    /// can be started again.
+    pub level: FeatureLevel,
 }
 
 /// How a node stores the recent group commits of its logs. Fixed when its data directory is created.
@@ -199,6 +202,7 @@ impl NodeConfig {
             owner_locks_max: None,
             lock_waiters_max: limits::LOCK_WAITERS_MAX_DEFAULT,
             watchers_max: limits::WATCHERS_MAX_DEFAULT,
+            level: FeatureLevel::CURRENT,
         }
     }
 
@@ -238,6 +242,9 @@ impl NodeConfig {
             .filter(|count| !(1..=limits::REPLICATION_MAX).contains(count))
         {
             return Err(ConfigError::Replication(wrong));
+        }
+        if !(FeatureLevel::LOWEST..=FeatureLevel::CURRENT).contains(&self.level) {
+            return Err(ConfigError::Level(self.level));
         }
         if self.zone.len() > limits::ZONE_BYTES_MAX || self.zone.contains(char::is_control) {
             return Err(ConfigError::Zone(self.zone));

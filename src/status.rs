@@ -91,6 +91,8 @@ pub struct NodeInfo {
     pub replicas: u32,
     /// How many of them have no leader.
     pub leaderless: u32,
+    /// The newest feature level that it supports; zero if that is not known.
+    pub level: FeatureLevel,
 }
 
 /// The status of one partition on a node.

@@ -103,9 +103,11 @@ number! {
 impl FeatureLevel {
     /// The level that all versions support.
     pub const LOWEST: Self = Self(1);
+    /// Commands in the log may have a trace, and holds of different locks may have the same token.
+    pub const TRACES: Self = Self(2);
     /// The level that this version supports. A command that older versions do not know needs a new level, and enters
     /// the log only when the cluster has reached that.
-    pub const CURRENT: Self = Self::LOWEST;
+    pub const CURRENT: Self = Self::TRACES;
 }
 
 impl Permits {

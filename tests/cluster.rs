@@ -4,6 +4,8 @@
 //! Durations are printed but not checked. Every wait has a deadline, and its error names the missing event.
 //! `KAPU_ROUNDS` sets how often the leader is killed.
 
+#[path = "cluster/backup.rs"]
+mod backup;
 #[path = "cluster/commands.rs"]
 mod commands;
 #[path = "cluster/data_dir.rs"]

@@ -4,6 +4,7 @@
 //! that ends without a planned reason is recorded as a failure, for the checkers.
 
 mod admin;
+mod backup;
 mod damage;
 mod founding;
 mod inspect;
@@ -11,6 +12,7 @@ mod life;
 mod operator;
 mod placement;
 mod register;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -355,6 +357,7 @@ impl Cluster {
             lock_waiters_max: LOCK_WAITERS_MAX,
             watchers_max: kapu::limits::WATCHERS_MAX_DEFAULT,
             owner_locks_max: None,
+            level: self.level(node),
         };
         config.checked().expect("options are within the limits")
     }

@@ -91,6 +91,9 @@ pub struct Options {
     /// Shortest and longest duration of every sync, in milliseconds, during the whole run; none for fast disks.
     #[serde(default)]
     pub slow_syncs_ms: Option<(u64, u64)>,
+    /// For each founder, the number of its first starts with the oldest feature level.
+    #[serde(default)]
+    pub old_starts: Vec<u64>,
 }
 
 impl Options {
@@ -129,6 +132,7 @@ impl Options {
             founding_faults: pick(&mut from("founding"), &[0, 0, 2, 5, 10]),
             short_logs: pick(&mut from("keeping"), &[true, false, false]),
             slow_syncs_ms: None,
+            old_starts: draw_old_starts(&mut from("versions"), nodes),
         };
         match from("slow disks").random_ratio(1, SLOW_DISKS_EVERY) {
             true => options.with_slow_disks(),
@@ -187,6 +191,11 @@ const fn all_replicas() -> usize {
 
 fn pick<T: Copy>(rng: &mut StdRng, choices: &[T]) -> T {
     *choices.choose(rng).expect("the list is not empty")
+}
+
+fn draw_old_starts(rng: &mut StdRng, nodes: u64) -> Vec<u64> {
+    let nodes = pick(rng, &[0, nodes]);
+    (0..nodes).map(|_| pick(rng, &[0, 1, 1, 2])).collect()
 }
 
 /// Draws a subset of the kinds that are possible, with their weights. Sometimes it is empty.

@@ -139,6 +139,7 @@ async fn recover(cluster: &Cluster, options: &Options, workload: &Workload) -> (
         wait_until(timeout, || all_back() && cluster.all_applied()).await;
     }
     cluster.note_removed(timeout).await;
+    cluster.expect_upgrade(timeout).await;
     cluster.expect_rest(timeout, final_check_ns.is_none()).await;
     (unanswered, final_check_ns)
 }
@@ -231,6 +232,8 @@ fn count(cluster: &Cluster, workload: &Workload, nemesis: &Nemesis) -> Counts {
         ("faults_skipped", events.skipped),
         ("members_changed", events.changes),
         ("nodes_drained", events.drained),
+        ("upgrades", events.upgrades),
+        ("partitions_copied", events.copies),
         ("nodes_replaced", events.replaced),
         ("replicas_vacated", seen.vacated),
         ("replicas_returned", seen.returned),

@@ -232,7 +232,7 @@ impl Administrator {
     }
 
     /// Sends `request` to the leader until a reply satisfies `is_enough`. Follows leader hints.
-    async fn administer(
+    pub(super) async fn administer(
         &self,
         request: AdminRequest,
         is_enough: impl Fn(&AdminReply) -> bool,
@@ -275,7 +275,7 @@ impl Administrator {
     }
 }
 
-fn wrong_reply() -> AdminError {
+pub(super) fn wrong_reply() -> AdminError {
     AdminError::Unknown("the node sent a reply of the wrong kind".to_owned())
 }
 

@@ -1,10 +1,12 @@
-//! The administration of a cluster by operators and new nodes: admission, removal, and transfer of leadership.
+//! The administration of a cluster by operators and new nodes: admission, removal, transfer of leadership, backup.
 //!
 //! An [`Administrator`] sends the requests. It knows nothing of locks, so it works for any replicated state machine.
 
 mod administrator;
+mod backup;
 
 pub use administrator::{AdminCaller, Administrator};
+pub use backup::{BackupCursor, BackupHeader, BackupPart, BackupStep};
 
 use crate::map::MapNode;
 use crate::status::NodeStatus;
@@ -26,6 +28,8 @@ pub enum AdminRequest {
     TransferLeader(PartitionId, Option<NodeId>),
     /// Returns the status of a node, for an operator who reaches only other nodes. Executed by that node.
     Status(NodeId),
+    /// Executes a step of the backup of a partition.
+    Backup(BackupStep),
 }
 
 /// The steps of a removal, in order. All except the first are executed by the leader of the system partition.
@@ -64,6 +68,8 @@ pub enum AdminReply {
     HandingOverTo(NodeId),
     /// The status of the node.
     Status(Box<NodeStatus>),
+    /// A part of a backup.
+    Backup(BackupPart),
 }
 
 /// The information about the cluster that a new node needs before it starts.

@@ -1,6 +1,6 @@
 //! The lines of the audit log about administrators.
 
-use crate::admin::{AdminRequest, RemovalStep};
+use crate::admin::{AdminRequest, BackupStep, RemovalStep};
 use crate::audit::{NOW, record};
 use crate::types::Identity;
 
@@ -16,7 +16,9 @@ pub fn requested(request: &AdminRequest, identity: &Identity, is_permitted: bool
         AdminRequest::Remove(node, RemovalStep::Cancel) => ("keep-requested", Some(*node), None, None),
         AdminRequest::Remove(node, RemovalStep::Drain) => ("drain-requested", Some(*node), None, None),
         AdminRequest::TransferLeader(partition, to) => ("transfer-requested", *to, None, Some(partition.0)),
+        AdminRequest::Backup(BackupStep::Open(partition)) => ("backup-requested", None, None, Some(partition.0)),
         AdminRequest::Remove(_, RemovalStep::Check(_) | RemovalStep::Watch | RemovalStep::WatchDrain)
+        | AdminRequest::Backup(BackupStep::Read(_))
         | AdminRequest::Status(_) => return,
     };
     let (identity, node) = (identity.as_str(), node.map(|node| node.0));

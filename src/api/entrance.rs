@@ -136,6 +136,8 @@ impl Entrance {
     pub async fn administer(&self, request: AdminRequest) -> Result<AdminReply, AdminError> {
         let permitted = match request {
             AdminRequest::Status(_) => Ok(()),
+            // A backup changes nothing, and contains what a list of all locks shows.
+            AdminRequest::Backup(_) => self.principal.authorize_seeing(""),
             _ => self.principal.authorize_admin(),
         };
         if !matches!(*self.principal, Principal::Peer) {

@@ -39,6 +39,22 @@ pub fn zones(view: &ClusterView) -> Option<String> {
     ))
 }
 
+/// The nodes that keep the cluster below the feature level of the others.
+pub fn upgrade(view: &ClusterView) -> Option<String> {
+    let views = view.statuses().map(|status| &status.nodes);
+    // Older versions do not report the levels.
+    let nodes = views.max_by_key(|nodes| nodes.iter().map(|info| u64::from(info.level.0)).sum::<u64>())?;
+    let newest = nodes.iter().map(|info| info.level).max()?;
+    let older: Vec<_> = nodes
+        .iter()
+        .filter(|info| (1..newest.0).contains(&info.level.0))
+        .collect();
+    (!older.is_empty()).then(|| {
+        let older = list_nodes(older.iter().map(|info| &info.node));
+        format!("feature level {newest} waits for these nodes, which have an older version or --feature-level: {older}")
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,6 +5,7 @@
 
 mod advice;
 mod audit_file;
+pub mod backup;
 pub mod bench;
 pub mod certs;
 pub mod child;
@@ -22,6 +23,7 @@ pub mod node;
 pub mod ops;
 pub mod output;
 pub mod recover;
+pub mod restore;
 pub mod seams;
 pub mod serve;
 pub mod settings;
@@ -175,6 +177,10 @@ Clients may still hold locks that are missing here. So the next fencing token is
 If a majority of the nodes can be started again, do that instead: then nothing is lost."
     )]
     Recover(recover::RecoverArgs),
+    /// Copy the locks of a running cluster into a file
+    Backup(backup::BackupArgs),
+    /// Create a new cluster from a backup, also with another number of partitions
+    Restore(restore::RestoreArgs),
     /// Run a cluster on this machine until a command ends or until Ctrl-C
     #[command(after_help = "Example:
   kapu dev -- kapu lock demo -- sh -c 'echo token $KAPU_FENCING_TOKEN'")]
@@ -316,6 +322,8 @@ fn run(cli: Cli) -> Result<Exit, Failure> {
         Command::Certs(command) => certs::run(command, global.tls_node_name.as_deref().unwrap_or(NODE_NAME_DEFAULT)),
         Command::Token { file } => certs::token(&file),
         Command::Recover(args) => block_on(recover::run(args, global.credentials()?)),
+        Command::Backup(args) => with_client(&global, async |client| backup::run(args, &client, global.output).await),
+        Command::Restore(args) => block_on(restore::run(args, global.credentials()?)),
         Command::Dev(args) => block_on(dev::run(args, global.log_format)),
         Command::Lock(args) => with_client(&global, async |client| lock::run(args, &client).await),
         Command::Elect(args) => with_client(&global, async |client| elect::run(args, &client).await),

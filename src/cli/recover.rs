@@ -1,5 +1,6 @@
 //! `kapu recover`: creates a new cluster from the last node of a cluster that has lost its majority.
 
+use std::collections::BTreeMap;
 use std::io::{BufRead, IsTerminal};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,7 +14,6 @@ use crate::cli::seams;
 use crate::cli::settings::DATA_DIR_DEFAULT;
 use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
-use crate::env::Env;
 use crate::limits;
 use crate::network::GrpcNetwork;
 use crate::node::{RecoverError, last_entries, other_members, recover, stored_home};
@@ -22,7 +22,7 @@ use crate::security::Credentials;
 use crate::service;
 use crate::status::NodeStatus;
 use crate::storage::Home;
-use crate::types::{FencingToken, PartitionId};
+use crate::types::{FencingToken, NodeId, PartitionId};
 
 /// The time in which another machine must accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -61,7 +61,8 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     }
     let env = seams::node_env(GrpcNetwork::default(), &args.data_dir)?;
     let home = stored_home(&env).map_err(refuse)?;
-    check_others(&env, &home, credentials).await?;
+    let others = other_members(&env).await.map_err(refuse)?;
+    check_stopped(others, credentials, |address, status| objection(&home, address, status)).await?;
     note(warning(&home, &last_entries(&env).await.map_err(refuse)?));
     if !args.yes && !confirmed()? {
         note("cancelled; nothing was changed");
@@ -85,13 +86,16 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     Ok(Exit::Yes)
 }
 
-/// Checks that no other node of the cluster runs, and that no other node was recovered before.
-async fn check_others(env: &Env, home: &Home, credentials: Credentials) -> Result<(), Failure> {
-    let others = other_members(env).await.map_err(refuse)?;
+/// Checks that the nodes of an old cluster have stopped. `objection` judges each node that replies at their addresses.
+pub(super) async fn check_stopped(
+    others: BTreeMap<NodeId, String>,
+    credentials: Credentials,
+    objection: impl Fn(&str, &NodeStatus) -> Option<String>,
+) -> Result<(), Failure> {
     // The client addresses are written to the cluster map shortly after the cluster is founded.
     for (node, _) in others.iter().filter(|(_, address)| address.is_empty()) {
         note(format_args!(
-            "cannot check whether node {node} runs: its address is not stored in this data directory"
+            "cannot check whether node {node} runs: its address is not known"
         ));
     }
     let addresses: Vec<_> = others.into_values().filter(|address| !address.is_empty()).collect();
@@ -109,8 +113,10 @@ async fn check_others(env: &Env, home: &Home, credentials: Credentials) -> Resul
         .await;
     for (at, answer) in answers {
         let why = match answer {
-            Ok(status) => objection(home, &at, &status),
-Err(error) if error.unauthenticated().is_some() => Some(format!("a node runs at {at}, and its cluster is not known: {error}")),
+            Ok(status) => objection(&at, &status),
+            Err(error) if error.unauthenticated().is_some() => {
+                Some(format!("a node runs at {at}, and its cluster is not known: {error}"))
+            }
             Err(error) => accepts_connections(&at).await.then(|| {
                 format!(
                     "a process at {at} accepts connections, but does not reply as a node ({}). A node that hangs may return, and continue the old cluster. \
@@ -155,7 +161,13 @@ fn objection(home: &Home, address: &str, status: &NodeStatus) -> Option<String> 
 }
 
 fn warning(home: &Home, last: &[(PartitionId, Option<Position>)]) -> String {
-    let missing = last.iter().filter(|(_, last)| last.is_none()).count();
+    let missing = match last.iter().filter(|(_, last)| last.is_none()).count() {
+        0 => "It has all partitions".to_owned(),
+        missing => format!(
+            "It lacks {missing} of {} partitions. All locks in those are lost",
+            home.partitions
+        ),
+    };
     let last = last
         .iter()
         .filter_map(|(partition, last)| Some((partition, (*last)?)))
@@ -165,7 +177,7 @@ fn warning(home: &Home, last: &[(PartitionId, Option<Position>)]) -> String {
         });
     format!(
         "This creates a new cluster from node {node}, in place of the cluster {name:?} ({cluster}).\n\
-         - It lacks {missing} of {partitions} partitions. All locks in those are lost.\n\
+         - {missing}.\n\
          - Its last entries, as partition: term/index, are {last}. If the disks of several nodes remain, compare this line on all of them: run this \
          command there, and do not confirm. For each partition, the higher term is newer; if the terms are equal, the higher index. Recover the node \
          that is newest in all partitions. If there is none, each choice loses locks.\n\
@@ -175,7 +187,6 @@ fn warning(home: &Home, last: &[(PartitionId, Option<Position>)]) -> String {
         node = home.node_id,
         last = last.collect::<Vec<_>>().join(", "),
         name = home.cluster,
-        partitions = home.partitions,
         cluster = home.cluster_id,
     )
 }
@@ -205,7 +216,7 @@ fn refuse(error: RecoverError) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{ClusterId, NodeId};
+    use crate::types::ClusterId;
 
     /// Symptom: two remaining nodes of one cluster were recovered, and both new clusters granted the same locks. The
     /// same happened when the majority of the old nodes came back.

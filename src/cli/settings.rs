@@ -18,7 +18,7 @@ use crate::config::{self, ConfigError, LogEngine, NodeConfig};
 use crate::limits;
 use crate::network::PeerProtocol;
 use crate::security::NODE_NAME_DEFAULT;
-use crate::types::{ClusterId, FencingToken, NodeId};
+use crate::types::{ClusterId, FeatureLevel, FencingToken, NodeId};
 
 /// The default data directory.
 pub const DATA_DIR_DEFAULT: &str = "./kapu-data";
@@ -115,6 +115,9 @@ pub struct Settings {
     /// Whether gRPC reflection describes the services to tools such as grpcurl [default: true]
     #[arg(long, env = "KAPU_REFLECTION", value_name = "BOOL")]
     pub reflection: Option<bool>,
+    /// Keep the cluster at this feature level, so that an upgrade can be undone [default: the newest of this version]
+    #[arg(long, env = "KAPU_FEATURE_LEVEL", value_name = "N")]
+    pub feature_level: Option<u32>,
     /// How this node sends to its peers; each node receives both [default: grpc]
     #[arg(
         long,
@@ -255,6 +258,7 @@ impl Settings {
             log_engine: self.log_engine.or(other.log_engine),
             threads: self.threads.or(other.threads),
             reflection: self.reflection.or(other.reflection),
+            feature_level: self.feature_level.or(other.feature_level),
             peer_protocol: self.peer_protocol.or(other.peer_protocol),
             announce: self.announce.or(other.announce),
             multicast_key_file: self.multicast_key_file.or(other.multicast_key_file),
@@ -320,9 +324,9 @@ impl Settings {
             lock_waiters_max: self.lock_waiters_max.unwrap_or(limits::LOCK_WAITERS_MAX_DEFAULT),
             watchers_max: self.watchers_max.unwrap_or(limits::WATCHERS_MAX_DEFAULT),
             log_engine: self.log_engine,
+            level: self.feature_level.map_or(FeatureLevel::CURRENT, FeatureLevel),
             ..NodeConfig::newcomer(node_id, &peer_address)
         };
-        let data_dir = self.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into());
         Ok(ServeConfig {
             join: self.join,
             cluster: self.cluster,
@@ -331,7 +335,7 @@ impl Settings {
             first_token: FencingToken(self.first_token.unwrap_or(1).min(limits::FIRST_TOKEN_MAX)),
             node: node.checked()?,
             listen,
-            data_dir,
+            data_dir: self.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into()),
             threads,
             reflection: self.reflection.unwrap_or(true),
             peer_protocol: self.peer_protocol.unwrap_or_default(),

@@ -45,6 +45,7 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
         .iter()
         .chain(&advice::needed_nodes(&view))
         .chain(&advice::zones(&view))
+        .chain(&advice::upgrade(&view))
         .for_each(note);
     let is_drained = |row: &NodeRow| {
         view.members()

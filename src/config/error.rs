@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::CLIENT_ADDRESS_DEFAULT;
 use crate::limits;
-use crate::types::{ClusterId, NodeId};
+use crate::types::{ClusterId, FeatureLevel, NodeId};
 
 /// Why a setting is invalid, with its value and what to do.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -17,6 +17,9 @@ pub enum ConfigError {
         "{0} is the id of a cluster, not a name. To create a new cluster, give a name, such as billing, or unset KAPU_CLUSTER"
     )]
     ClusterId(ClusterId),
+    /// This version does not know the feature level.
+    #[error("this version has no feature level {0}; give {min} to {max}", min = FeatureLevel::LOWEST, max = FeatureLevel::CURRENT)]
+    Level(FeatureLevel),
     /// The node id is zero.
     #[error("node id 0 is reserved; number the nodes from 1")]
     NodeIdZero,

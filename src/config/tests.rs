@@ -14,20 +14,7 @@ fn three_nodes() -> NodeConfig {
         known_members: BTreeMap::new(),
         voters: parse_peers("1=10.0.0.1:2071,2=10.0.0.2:2071,3=[fe80::3]:2071").unwrap(),
         partitions: PARTITIONS_DEFAULT,
-        ignore_refusal: false,
-        tick: ELECTION_TIMEOUT_DEFAULT / ELECTION_TICKS,
-        heartbeat_ticks: HEARTBEAT_TICKS,
-        election_ticks: ELECTION_TICKS,
-        log_engine: None,
-        log_blobs_max: limits::LOG_BLOBS_MAX,
-        keeping: Keeping::default(),
-        state_bytes_max: STATE_BYTES_MAX_DEFAULT,
-        owner_locks_max: None,
-        lock_waiters_max: limits::LOCK_WAITERS_MAX_DEFAULT,
-        watchers_max: limits::WATCHERS_MAX_DEFAULT,
-        zone: String::new(),
-        replication: None,
-        replace_after: REPLACE_AFTER_DEFAULT,
+        ..NodeConfig::newcomer(NodeId(2), "")
     }
 }
 

@@ -49,6 +49,7 @@
 pub mod command;
 pub mod event;
 pub mod outcome;
+pub mod restoration;
 pub mod succession;
 pub mod table;
 
@@ -64,5 +65,6 @@ pub use command::{Acquire, Bookmark, Command, HoldId, ListRange, Query, Request,
 pub use event::{Event, EventKind, ForcedRelease};
 pub use holds::Change;
 pub use outcome::{Holder, Listed, Outcome, WatchedEvent};
+pub use restoration::Restoration;
 pub use succession::Succession;
 pub use table::Table;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{ClusterMap, MapCommand, MapNode, MapOutcome, MapRefusal, Placement};
+use super::{ClusterMap, MapCommand, MapNode, MapOutcome, MapRefusal, Placement, TooOld};
 use crate::config::REPLICATION_DEFAULT;
 use crate::limits;
 use crate::types::{ClusterId, FeatureLevel, NodeId, PartitionId, StorageId};
@@ -125,6 +125,12 @@ impl ClusterMap {
         }
         if self.nodes.len() >= limits::NODES_MAX {
             return Err(MapRefusal::Full);
+        }
+        if node.level.max(FeatureLevel::LOWEST) < self.level {
+            return Err(MapRefusal::TooOld(TooOld {
+                node: node.level,
+                cluster: self.level,
+            }));
         }
         self.nodes.insert(id, node.clone());
         self.given.insert(id);

@@ -155,7 +155,22 @@ pub enum MapRefusal {
         /// The drained node.
         drained: NodeId,
     },
+    /// The new node could not read the logs.
+    #[error(transparent)]
+    TooOld(TooOld),
     /// The cluster would have no nodes.
     #[error("node {0} is the last voter and cannot be removed")]
     LastNode(NodeId),
+}
+
+/// A node does not support the feature level of its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the cluster uses feature level {cluster} and cannot go back, but this node supports only level {node}; start a newer kapu, or remove --feature-level"
+)]
+pub struct TooOld {
+    /// The level of the node.
+    pub node: FeatureLevel,
+    /// The level of the cluster.
+    pub cluster: FeatureLevel,
 }

@@ -33,7 +33,7 @@ use std::sync::Arc;
 use crate::limits;
 use crate::types::{ClusterId, FeatureLevel, Incarnation, NodeId, StorageId};
 
-pub use command::{MapCommand, MapOutcome, MapRefusal};
+pub use command::{MapCommand, MapOutcome, MapRefusal, TooOld};
 pub use ids::GivenIds;
 pub use placement::{Assignment, Placement};
 pub use planner::{Health, Report, plan};

@@ -209,6 +209,9 @@ fn the_feature_level_rises_once_every_node_understands_it() {
     map.apply(&raise);
     map.apply(&MapCommand::Raise { level: FeatureLevel(1) });
     assert_eq!(map.level, FeatureLevel(2));
+    let mut admit = |node| map.apply(&MapCommand::Admit { id: None, node });
+    assert!(matches!(admit(node(3)), MapOutcome::Refused(MapRefusal::TooOld(_))));
+    assert_eq!(admit(newer(3)), MapOutcome::Admitted(NodeId(3)));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use crate::admin::{AdminReply, AdminRequest, Admission, RemovalStep};
+use crate::admin::{AdminReply, AdminRequest, Admission, BackupCursor, BackupStep, RemovalStep};
 use crate::config::{NodeConfig, is_local};
 use crate::error::{AdminError, PartitionError};
 use crate::map::{ClusterMap, MapCommand, MapNode, MapOutcome, MapRefusal};
@@ -31,10 +31,15 @@ impl NodeHandle {
                 .and(Ok(AdminReply::Begun)),
             AdminRequest::Remove(node, RemovalStep::WatchDrain) => self.watch_drain(node).await,
             AdminRequest::Status(node) if node == self.id() => Ok(AdminReply::Status(Box::new(self.status()))),
-            AdminRequest::Status(node) => Err(AdminError::Unreachable(format!(
-                "node {} cannot reach node {node}",
-                self.id()
-            ))),
+            AdminRequest::Backup(BackupStep::Open(partition)) => {
+                self.open_copy(partition).await.map(AdminReply::Backup)
+            }
+            AdminRequest::Backup(BackupStep::Read(cursor)) if cursor.node == self.id() => {
+                self.read_copy(cursor).await.map(AdminReply::Backup)
+            }
+            AdminRequest::Status(node) | AdminRequest::Backup(BackupStep::Read(BackupCursor { node, .. })) => Err(
+                AdminError::Unreachable(format!("node {} cannot reach node {node}", self.id())),
+            ),
             AdminRequest::TransferLeader(partition, to) => self.transfer_leader(partition, to).await,
         }
     }

@@ -18,6 +18,7 @@ use crate::limits;
 use crate::machine::Answer;
 use crate::map::MapNode;
 use crate::network::{Gate, Inbound};
+use crate::node::backup::Backups;
 use crate::node::directory::Directory;
 use crate::node::failure::FailureCell;
 use crate::node::mailboxes::Mailboxes;
@@ -46,6 +47,7 @@ pub(super) struct Inner {
     pub partitions: Vec<PartitionView>,
     pub feed: Feed,
     pub failure: FailureCell,
+    pub backups: Backups,
 }
 
 /// The public state of a partition.
@@ -235,11 +237,15 @@ impl NodeHandle {
     /// # Errors
     /// [`PartitionError`], never [`PartitionError::NotLeader`].
     pub async fn am_i_leader(&self, partition: PartitionId) -> Result<bool, PartitionError> {
-        match self.request(self.open(partition)?, Mailbox::confirm).await {
+        match self.confirm(partition).await {
             Ok(()) => Ok(true),
             Err(PartitionError::NotLeader(_)) => Ok(false),
             Err(error) => Err(error),
         }
+    }
+
+    pub(super) async fn confirm(&self, partition: PartitionId) -> Result<(), PartitionError> {
+        self.request(self.open(partition)?, Mailbox::confirm).await
     }
 
     /// Waits until this node knows a leader of the partition, or is the leader and serves requests. The information may

@@ -113,7 +113,8 @@ fn found(node: &NodeHandle) -> MapCommand {
         let founder = MapNode {
             peer_address: member.address,
             priority: member.priority,
-            level: FeatureLevel::CURRENT,
+            // A founder may have an older version. Each reports its level afterwards.
+            level: FeatureLevel::LOWEST,
             ..MapNode::default()
         };
         (id, founder)

@@ -13,7 +13,7 @@ use crate::error::AdminError;
 use crate::map::MapNode;
 use crate::node::{Node, NodeBuilder, NodeHandle, StartError, other_members};
 use crate::storage::{self, Home};
-use crate::types::{ClusterId, FeatureLevel, Incarnation, NodeId, StorageId};
+use crate::types::{ClusterId, Incarnation, NodeId, StorageId};
 
 /// Receives progress messages for users.
 pub type OnProgress<'a> = &'a (dyn Fn(String) + Send + Sync);
@@ -176,7 +176,7 @@ pub(super) fn map_node(config: &NodeConfig, storage_id: StorageId, incarnation: 
         client_address: config.client_address.clone(),
         peer_address: config.peer_address.clone(),
         priority: config.priority,
-        level: FeatureLevel::CURRENT,
+        level: config.level,
         zone: config.zone.clone(),
         replication: config.replication,
     }

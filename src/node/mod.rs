@@ -87,6 +87,7 @@
 //! ```
 
 mod administer;
+mod backup;
 mod builder;
 mod checks;
 mod directory;
@@ -101,6 +102,7 @@ mod mailboxes;
 mod map;
 mod partitions;
 mod recovery;
+mod restore;
 mod roster;
 mod start;
 mod ticker;
@@ -111,6 +113,7 @@ use tokio::sync::oneshot;
 use crate::clock::{BoxFuture, Clock};
 use crate::config::ConfigError;
 use crate::env::NetworkError;
+use crate::map::TooOld;
 use crate::partition::Event;
 use crate::raft::Conflict;
 use crate::storage::StorageError;
@@ -131,6 +134,7 @@ pub use handle::NodeHandle;
 pub use join::{JoinError, OnProgress};
 use mailboxes::Mailboxes;
 pub use recovery::{RecoverError, last_entries, other_members, recover, stored_home};
+pub use restore::{Restored, restore};
 
 /// How long a stopping node waits until other nodes have taken over its leaderships.
 const HAND_OVER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
@@ -208,6 +212,9 @@ pub enum NodeFailure {
     /// The log contains an entry that this version cannot decode.
     #[error("{0}; a newer version may have written it")]
     Unreadable(String),
+    /// The cluster has risen to a feature level that this node does not support.
+    #[error(transparent)]
+    TooOld(TooOld),
     /// The leader of a partition does not have the committed entries of this node.
     #[error("partition {0}: {1}. {advice}", advice = storage::replacement(None))]
     Conflict(PartitionId, Conflict),

@@ -8,7 +8,7 @@
 //! Changes that only the lost nodes had stored are lost, and cannot be detected here.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -106,26 +106,32 @@ pub async fn recover(
     let home = stored_home(env)?;
     check_voter(env, &home, machines).await?;
     let cluster = storage::begin_recovery(env)?;
-    let failure = Arc::new(Mutex::new(None));
-    let seen = Arc::clone(&failure);
-    let on_failure = Arc::new(move |error| {
-        seen.lock().expect("no holder panics").get_or_insert(error);
-    });
-    let opened = open(env, &home, true, on_failure)?;
     let recovery = Recovery {
         cluster,
         pause,
         ends_pause,
     };
-    let result = prepare_all(&opened, &home, machines, &recovery).await;
-    close(opened).await;
-    // The first storage error is more useful than the error of the write that was not completed.
-    if let Some(error) = failure.lock().expect("no holder panics").take() {
-        return Err(error.into());
-    }
-    result?;
+    rewrite(env, &home, async |opened| {
+        prepare_all(opened, &home, machines, &recovery).await
+    })
+    .await?;
     storage::end_recovery(env, cluster)?;
     Ok(cluster)
+}
+
+/// Opens the data directory, makes the writes of `change`, and waits until all of them are durable.
+pub(super) async fn rewrite<E: From<StorageError>>(
+    env: &Env,
+    home: &Home,
+    change: impl AsyncFnOnce(&Opened) -> Result<(), E>,
+) -> Result<(), E> {
+    let failure = Arc::new(OnceLock::new());
+    let seen = Arc::clone(&failure);
+    let opened = open(env, home, true, Arc::new(move |error| drop(seen.set(error))))?;
+    let result = change(&opened).await;
+    close(opened).await;
+    // The first storage error is more useful than the error of the write that was not completed.
+    failure.get().map_or(result, |error| Err(error.clone().into()))
 }
 
 /// Checks that the node can continue each partition, before anything is changed.

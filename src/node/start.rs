@@ -10,8 +10,10 @@ use crate::clock::{BoxFuture, Clock};
 use crate::config::{ConfigError, NodeConfig};
 use crate::env::Env;
 use crate::hlc::SharedHybridClock;
+use crate::map::TooOld;
 use crate::network::gate::{End, Phase};
 use crate::network::{Founding, Gate, Inbound, OwnNode, Peers, Roster};
+use crate::node::backup::Backups;
 use crate::node::builder::{NodeBuilder, OpenStorage};
 use crate::node::exchange::Exchange;
 use crate::node::failure::FailureCell;
@@ -26,7 +28,7 @@ use crate::partition::snapshots::SnapshotShared;
 use crate::partition::{Failure, Shared};
 use crate::raft::Membership;
 use crate::storage::{self, Fact, FailureHandler, Origin, PeerLife, Remember, StorageError};
-use crate::types::{NodeId, PartitionId};
+use crate::types::{FeatureLevel, NodeId, PartitionId};
 
 /// How long a node that founds its cluster alone waits for members that know it. They try to connect about every two
 /// seconds, also after the machine of this node was off.
@@ -81,7 +83,8 @@ impl NodeBuilder {
             NodeRoster::new(&config, peers, failure.clone()),
         );
         let (roster, mailboxes) = (Arc::clone(&exchange.roster), Arc::clone(&exchange.mailboxes));
-        let machines = map::with_map(machines, mailboxes.system(), on_map(&exchange, &known.remember));
+        let on_map = on_map(&exchange, &known.remember, config.level, failure.clone());
+        let machines = map::with_map(machines, mailboxes.system(), on_map);
         let (inbound, listener) = listen(&env, &config, own.clone(), known, &exchange, &stopped).await?;
         let shared = Shared {
             clock: Arc::clone(&env.clock),
@@ -106,6 +109,7 @@ impl NodeBuilder {
         let (partitions, loops) = start.all(mailboxes.all(), inboxes, &roster)?;
         let handle = NodeHandle(Arc::new(Inner {
             own: own.node,
+            backups: Backups::new(&shared, stopped.clone()),
             directory: Arc::clone(&exchange.directory),
             config,
             clock: Arc::clone(&env.clock),
@@ -117,11 +121,12 @@ impl NodeBuilder {
             feed,
             failure,
         }));
+        let storage = opened.closed;
         let running = Running {
             stop,
             loops,
             listener,
-            storage: opened.closed,
+            storage,
         };
         Ok((Node { handle, running }, Tasks { env, exchange, stopped }))
     }
@@ -260,9 +265,15 @@ fn on_members(roster: &Arc<NodeRoster>, gate: &Gate, system: PartitionId) -> OnM
     })
 }
 
-fn on_map(exchange: &Arc<Exchange>, remember: &Remember) -> OnMap {
+fn on_map(exchange: &Arc<Exchange>, remember: &Remember, supported: FeatureLevel, failure: FailureCell) -> OnMap {
     let (exchange, remember) = (Arc::clone(exchange), Arc::clone(remember));
     Arc::new(move |map| {
+        if map.level > supported {
+            failure.set(NodeFailure::TooOld(TooOld {
+                node: supported,
+                cluster: map.level,
+            }));
+        }
         if map.level > exchange.roster.map().level {
             remember(Fact::Level(map.level), Box::new(|| ()));
         }

@@ -134,6 +134,7 @@ impl NodeHandle {
                 is_leaving: map.leaving.contains_key(&node),
                 is_draining: map.draining.contains(&node),
                 zone: known.zone,
+                level: known.level,
                 ..NodeInfo::default()
             };
             (node, info)

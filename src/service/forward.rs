@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
 use super::{LockHandle, keep_alive};
-use crate::admin::{AdminReply, AdminRequest};
+use crate::admin::{AdminReply, AdminRequest, BackupStep};
 use crate::client::Caller;
 use crate::clock::Clock;
 use crate::env::Spawn;
@@ -217,6 +217,7 @@ impl Forwarder {
         let own = self.node().administer(request.clone()).await;
         let other = match (&own, &request) {
             (Err(_), AdminRequest::Status(node)) => Some(*node),
+            (Err(AdminError::Unreachable(_)), AdminRequest::Backup(BackupStep::Read(cursor))) => Some(cursor.node),
             (Err(AdminError::NotLeader(refusal)), _) => refusal.leader.as_ref().map(|leader| leader.node),
             _ => None,
         };

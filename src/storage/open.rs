@@ -302,7 +302,7 @@ fn start_log(env: &Env, log: &NamedDatabase, identity: &Identity, options: &Opti
         let storage_id = meta.check_format()?;
         if !options.is_recovery && meta.recovering()?.is_some() {
             return Err(
-                log.mismatch("has an unfinished recovery; run `kapu recover` on this data directory again".to_owned())
+                log.mismatch("has an unfinished recovery; run `kapu recover` on this data directory again. If `kapu restore` has created it, empty it and repeat that command".to_owned())
             );
         }
         if options.ignore_refusal {

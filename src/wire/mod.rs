@@ -8,6 +8,7 @@
 //! This module does no I/O. Each decoder returns a valid value or a [`DecodeError`].
 
 pub mod admin;
+pub mod backup;
 pub mod batch;
 mod failure;
 pub mod frame;

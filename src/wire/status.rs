@@ -29,6 +29,7 @@ pub fn encode_status(status: NodeStatus) -> pb::StatusReply {
         load: info.load,
         replicas: info.replicas,
         leaderless: info.leaderless,
+        level: info.level.0,
     };
     let clock_ahead = |(node_id, by_ms): (NodeId, u64)| pb::ClockAhead {
         node_id: node_id.0,
@@ -117,6 +118,7 @@ pub fn decode_status(reply: pb::StatusReply) -> Result<NodeStatus, DecodeError> 
         load: info.load,
         replicas: info.replicas,
         leaderless: info.leaderless,
+        level: FeatureLevel(info.level),
     };
     Ok(NodeStatus {
         cluster: reply.cluster,

@@ -145,6 +145,17 @@ impl Cluster {
         self.start_node(id);
     }
 
+    /// Replaces the stopped cluster by one from a backup, with node 1 at its old addresses. It is not started yet.
+    pub async fn restore(&mut self, file: &Path, partitions: u32) {
+        self.ids().into_iter().for_each(|id| self.wipe(id));
+        self.nodes.truncate(1);
+        self.partitions = partitions;
+        self.introduce_all();
+        let mut restore = self.at(&["restore", "--pause", "0s", "--partitions", &partitions.to_string()]);
+        let output = run(restore.arg(file).arg("--data-dir").arg(self.data_dir(NodeId(1)))).await;
+        assert!(output.status.success(), "{}", stderr(&output));
+    }
+
     /// Waits until every disk knows where clients reach the nodes. The founding is one of the `changes` of the cluster
     /// map, and so are each admission and the first report of each node.
     pub async fn acquainted(&self, changes: u64) {

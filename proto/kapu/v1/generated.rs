@@ -2118,6 +2118,9 @@ pub struct NodeInfo {
     pub replicas: u32,
     #[prost(uint32, tag = "11")]
     pub leaderless: u32,
+    /// The newest feature level that it supports; zero if that is not known.
+    #[prost(uint32, tag = "12")]
+    pub level: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClockAhead {
@@ -2297,6 +2300,68 @@ pub struct TransferLeaderReply {
     /// The node that will lead if the transfer succeeds.
     #[prost(uint64, tag = "1")]
     pub node_id: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupRequest {
+    /// The cluster that the request is for; zero means any. Nodes of other clusters refuse it.
+    #[prost(fixed64, tag = "1")]
+    pub cluster_id: u64,
+    #[prost(oneof = "backup_request::Step", tags = "2, 3")]
+    pub step: ::core::option::Option<backup_request::Step>,
+}
+/// Nested message and enum types in `BackupRequest`.
+pub mod backup_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Step {
+        /// The leader of this partition opens a new copy. The reply has only `next`.
+        #[prost(uint32, tag = "2")]
+        Open(u32),
+        /// The `next` of the last reply. If the call is refused, the copy is closed: open a new one.
+        #[prost(message, tag = "3")]
+        Read(super::BackupCursor),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupCursor {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub copy: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub after: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupPart {
+    /// The log time of the copy, in milliseconds.
+    #[prost(uint64, tag = "1")]
+    pub log_time: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub rows: ::prost::alloc::vec::Vec<backup_part::Row>,
+    /// Missing in the last part of a partition.
+    #[prost(message, optional, tag = "3")]
+    pub next: ::core::option::Option<BackupCursor>,
+}
+/// Nested message and enum types in `BackupPart`.
+pub mod backup_part {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Row {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub key: ::prost::bytes::Bytes,
+        #[prost(bytes = "bytes", tag = "2")]
+        pub value: ::prost::bytes::Bytes,
+    }
+}
+/// The first record of a backup file.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupHeader {
+    /// Milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "1")]
+    pub created_at_ms: u64,
+    #[prost(uint32, tag = "2")]
+    pub partitions: u32,
+    /// The cluster and its nodes, without the partitions.
+    #[prost(message, optional, tag = "3")]
+    pub status: ::core::option::Option<StatusReply>,
 }
 /// Generated client implementations.
 pub mod cluster_service_client {
@@ -2489,6 +2554,28 @@ pub mod cluster_service_client {
                 .insert(GrpcMethod::new("kapu.v1.ClusterService", "TransferLeader"));
             self.inner.unary(req, path, codec).await
         }
+        /// Reads a part of a consistent copy of one partition. Errors as for AdmitNode.
+        pub async fn backup(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BackupRequest>,
+        ) -> std::result::Result<tonic::Response<super::BackupPart>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kapu.v1.ClusterService/Backup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kapu.v1.ClusterService", "Backup"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -2533,6 +2620,11 @@ pub mod cluster_service_server {
             tonic::Response<super::TransferLeaderReply>,
             tonic::Status,
         >;
+        /// Reads a part of a consistent copy of one partition. Errors as for AdmitNode.
+        async fn backup(
+            &self,
+            request: tonic::Request<super::BackupRequest>,
+        ) -> std::result::Result<tonic::Response<super::BackupPart>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct ClusterServiceServer<T> {
@@ -2776,6 +2868,51 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TransferLeaderSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kapu.v1.ClusterService/Backup" => {
+                    #[allow(non_camel_case_types)]
+                    struct BackupSvc<T: ClusterService>(pub Arc<T>);
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::BackupRequest>
+                    for BackupSvc<T> {
+                        type Response = super::BackupPart;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BackupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ClusterService>::backup(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BackupSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -101,6 +101,10 @@ pub struct EventCounts {
     pub changes: u64,
     /// Nodes that were drained completely.
     pub drained: u64,
+    /// Clusters that began with older nodes, and reached the newest feature level.
+    pub upgrades: u64,
+    /// Partitions that a backup has copied completely.
+    pub copies: u64,
     /// Lost nodes whose replicas were replaced without an operator.
     pub replaced: u64,
     /// Nodes that became voters without knowing it, and whose leader was lost then.

@@ -59,7 +59,10 @@ impl Cause {
             NodeFailure::Storage(error) => Self::of_storage(error),
             NodeFailure::Refused(_) => Self::Refused,
             NodeFailure::Removed => Self::Removed,
-            NodeFailure::Panicked(_) | NodeFailure::Unreadable(_) | NodeFailure::Conflict(..) => Self::Other,
+            NodeFailure::TooOld(_)
+            | NodeFailure::Panicked(_)
+            | NodeFailure::Unreadable(_)
+            | NodeFailure::Conflict(..) => Self::Other,
         }
     }
 

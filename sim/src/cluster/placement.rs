@@ -19,7 +19,7 @@ impl Cluster {
     }
 
     /// The newest map of a running member.
-    fn map(&self) -> Arc<ClusterMap> {
+    pub(super) fn map(&self) -> Arc<ClusterMap> {
         let maps = self.healthy().filter_map(|node| Some(self.handle(node)?.map()));
         maps.max_by_key(|map| map.revision).unwrap_or_default()
     }

@@ -11,6 +11,7 @@
 mod registry;
 pub mod schedule;
 
+mod backup;
 mod clock;
 mod crash;
 mod delay;
@@ -100,4 +101,5 @@ faults! {
     "false_refusal" FalseRefusal in false_refusal: OfDisks,
     "no_descriptors" NoDescriptors in no_descriptors: Common,
     "drain" Drain in drain: OfMembers(4),
+    "backup" Backup in backup: Common,
 }

@@ -74,6 +74,15 @@ impl ClusterService for ClusterApi {
         Ok(Response::new(pb::RemoveNodeReply { done, partitions }))
     }
 
+    async fn backup(&self, request: Request<pb::BackupRequest>) -> Result<Response<pb::BackupPart>, Status> {
+        let entrance = enter(&request, request.get_ref().cluster_id)?;
+        let step = request.into_inner().try_into().map_err(|error| invalid(&error))?;
+        match administer(&entrance, AdminRequest::Backup(step)).await? {
+            AdminReply::Backup(part) => Ok(Response::new(part.into())),
+            _ => Err(Status::internal("the node sent a reply of the wrong kind")),
+        }
+    }
+
     async fn transfer_leader(
         &self,
         request: Request<pb::TransferLeaderRequest>,

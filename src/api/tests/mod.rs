@@ -87,7 +87,9 @@ impl Backend for Double {
     fn administer(&self, request: AdminRequest) -> BoxFuture<'_, Result<AdminReply, AdminError>> {
         let answer = match request {
             AdminRequest::Admit { .. } | AdminRequest::Remove(_, RemovalStep::Watch) => Ok(AdminReply::Begun),
-            AdminRequest::Remove(..) | AdminRequest::Status(_) => Err(AdminError::NotNow("another change".to_owned())),
+            AdminRequest::Remove(..) | AdminRequest::Status(_) | AdminRequest::Backup(_) => {
+                Err(AdminError::NotNow("another change".to_owned()))
+            }
             AdminRequest::TransferLeader(_, Some(to)) => Ok(AdminReply::HandingOverTo(to)),
             AdminRequest::TransferLeader(partition, None) => Err(AdminError::NoPartition(partition, 1)),
         };

@@ -80,6 +80,11 @@ async fn send(
             let status = decode_status(reply.into_inner()).map_err(|error| Status::internal(error.to_string()))?;
             Ok(AdminReply::Status(Box::new(status)))
         }
+        AdminRequest::Backup(step) => {
+            let step = Some(step.into());
+            let reply = client.backup(pb::BackupRequest { cluster_id, step }).await?;
+            Ok(AdminReply::Backup(reply.into_inner().into()))
+        }
         AdminRequest::TransferLeader(partition, to) => {
             let request = pb::TransferLeaderRequest {
                 partition: partition.0,
@@ -111,6 +116,9 @@ fn error_of(status: &Status) -> AdminError {
             })
         }
         (Some("refused"), _) | (None, Code::InvalidArgument) => AdminError::Refused(message),
+        (None, Code::Unimplemented) => {
+            AdminError::Refused("a node does not know this call; upgrade all nodes first".to_owned())
+        }
         (_, Code::PermissionDenied) => Denied::Forbidden(message).into(),
         (_, Code::Unauthenticated) => Denied::Unauthenticated(message).into(),
         (Some("not-now"), _) => AdminError::NotNow(message),

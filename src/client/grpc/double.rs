@@ -115,6 +115,10 @@ struct Statuses;
 
 #[tonic::async_trait]
 impl ClusterService for Statuses {
+    async fn backup(&self, _: tonic::Request<pb::BackupRequest>) -> Result<Response<pb::BackupPart>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn status(&self, _: Call<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {
         let role = "leader".to_owned();
         let partitions = vec![pb::PartitionStatus {

@@ -242,6 +242,7 @@ pub fn node_info() -> impl Strategy<Value = NodeInfo> {
         load: !node,
         replicas: 7,
         leaderless: 2,
+        level: FeatureLevel::CURRENT,
     })
 }
 

@@ -62,6 +62,7 @@ fn status(partitions: u32) -> NodeStatus {
         load: u64::MAX,
         replicas: u32::MAX,
         leaderless: u32::MAX,
+        level: FeatureLevel(u32::MAX),
     };
     NodeStatus {
         cluster: "c".repeat(limits::CLUSTER_BYTES_MAX),

@@ -1,0 +1,185 @@
+//! `kapu backup`: copies all partitions of a running cluster into one file.
+
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::admin::{BackupHeader, BackupPart};
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::{Output, Report, note};
+use crate::cli::signals::Signals;
+use crate::client::{Client, ClientError};
+use crate::clock::{Clock as _, SystemClock, millis};
+use crate::status::NodeStatus;
+use crate::types::{ClusterId, PartitionId};
+use crate::wire::backup::BackupEncoder;
+
+const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+
+/// Arguments of `kapu backup`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:
+  kapu backup kapu-$(date +%F).backup
+  kapu restore --check kapu-$(date +%F).backup
+
+Clients go on meanwhile. Each partition is copied at one moment, with all grants that were
+acknowledged before. The file appears only when it is complete. Needs `see` for all locks.")]
+pub struct BackupArgs {
+    /// The new file, or - for stdout
+    file: PathBuf,
+    /// Replace the file if it exists
+    #[arg(long)]
+    overwrite: bool,
+}
+
+#[derive(Serialize)]
+struct Written {
+    cluster: String,
+    cluster_id: String,
+    partitions: u32,
+    bytes: usize,
+}
+
+impl Report for Written {
+    fn text(&self) -> String {
+        let Self {
+            cluster,
+            cluster_id,
+            partitions,
+            bytes,
+        } = self;
+        format!("the backup of cluster {cluster} ({cluster_id}) is complete: {partitions} partitions, {bytes} bytes\n")
+    }
+}
+
+/// Writes a backup.
+///
+/// # Errors
+/// [`Failure`] if a partition cannot be copied, or if the file cannot be written. Then there is no new file.
+pub async fn run(args: BackupArgs, client: &Client, output: Output) -> Result<Exit, Failure> {
+    if args.file == Path::new("-") {
+        if io::stdout().is_terminal() {
+            return Err(Failure::new(
+                Exit::Usage,
+                "a backup is not text; give a file, or redirect stdout",
+            ));
+        }
+        note(args.copy_all(client, &mut io::stdout()).await?.text().trim_end());
+        return Ok(Exit::Yes);
+    }
+    let mut signals = Signals::catch()?;
+    tokio::select! {
+        biased;
+        _ = signals.next() => Err(Failure::new(Exit::No, "interrupted; no file was written")),
+        written = args.write_file(client) => output.print(&written?).and(Ok(Exit::Yes)),
+    }
+}
+
+impl BackupArgs {
+    #[expect(clippy::disallowed_methods, reason = "the file is not in a data directory")]
+    async fn write_file(&self, client: &Client) -> Result<Written, Failure> {
+        if let Ok(old) = self.file.symlink_metadata()
+            && !(self.overwrite && old.is_file())
+        {
+            let advice = if old.is_file() { ", or give --overwrite" } else { "" };
+            let file = self.file.display();
+            return Err(Failure::new(
+                Exit::Usage,
+                format_args!("{file} exists; choose another name{advice}"),
+            ));
+        }
+        let failed = |error| self.cannot_write(&error);
+        let folder = self.file.with_file_name(".");
+        let mut file = tempfile::NamedTempFile::with_prefix_in(".unfinished-backup-", &folder).map_err(failed)?;
+        let written = self.copy_all(client, file.as_file_mut()).await?;
+        file.as_file().sync_all().map_err(failed)?;
+        let renamed = match self.overwrite {
+            true => file.persist(&self.file),
+            false => file.persist_noclobber(&self.file),
+        };
+        renamed.map_err(|error| failed(error.error))?;
+        File::open(folder)
+            .and_then(|folder| folder.sync_all())
+            .map_err(failed)?;
+        Ok(written)
+    }
+
+    async fn copy_all(&self, client: &Client, out: &mut dyn Write) -> Result<Written, Failure> {
+        let (header, endpoints) = describe(client).await?;
+        let administrator = client
+            .at(endpoints)?
+            .administrator()
+            .of_cluster(header.status.cluster_id);
+        let (mut encoder, partitions) = (BackupEncoder::default(), header.partitions);
+        let mut written = Written {
+            cluster: header.status.cluster.clone(),
+            cluster_id: header.status.cluster_id.to_string(),
+            partitions,
+            bytes: 0,
+        };
+        let mut write = |record: Vec<u8>| {
+            written.bytes += record.len();
+            out.write_all(&record)
+                .and_then(|()| out.flush())
+                .map_err(|error| self.cannot_write(&error))
+        };
+        write(encoder.header(header))?;
+        let (mut rows, mut shown_at) = (0, SystemClock.now());
+        for done in 0..partitions {
+            let progress = |part: &BackupPart| {
+                rows += part.rows.len();
+                if SystemClock.now() >= shown_at + PROGRESS_EVERY {
+                    shown_at = SystemClock.now();
+                    note(format_args!(
+                        "{done} of {partitions} partitions are copied, {rows} rows so far"
+                    ));
+                }
+            };
+            let parts = administrator.copy(PartitionId(done), progress).await.map_err(|error| {
+                let Failure { exit, message } = error.into();
+                Failure::new(
+                    exit,
+                    format_args!("the backup has failed at partition {done}: {message}"),
+                )
+            })?;
+            parts.into_iter().try_for_each(|part| write(encoder.part(part)))?;
+        }
+        Ok(written)
+    }
+
+    fn cannot_write(&self, error: &io::Error) -> Failure {
+        Failure::new(Exit::No, format_args!("cannot write {}: {error}", self.file.display()))
+    }
+}
+
+/// The header of the file, and the endpoints that reply.
+async fn describe(client: &Client) -> Result<(BackupHeader, Vec<String>), Failure> {
+    let cluster = client.cluster().await?;
+    let (mut statuses, mut why) = (Vec::new(), "the cluster is not founded yet".to_owned());
+    for (endpoint, status) in client.administrator().status().await {
+        match status {
+            Ok(status) if status.map_revision == 0 || cluster.is_some_and(|id: ClusterId| id != status.cluster_id) => {}
+            Ok(status) => statuses.push((endpoint, status)),
+            Err(error) => match error.unauthenticated() {
+                Some(denied) if cluster.is_none() => return Err(ClientError::from(denied.clone()).into()),
+                _ => why = error.to_string(),
+            },
+        }
+    }
+    let (endpoints, statuses): (_, Vec<_>) = statuses.into_iter().unzip();
+    let newest = statuses.into_iter().max_by_key(|status| status.map_revision);
+    let newest = newest.ok_or_else(|| Failure::new(Exit::Unreachable, why))?;
+    let header = BackupHeader {
+        created_at_ms: millis(SystemClock.wall()),
+        partitions: u32::try_from(newest.partitions.len()).expect("at most PARTITIONS_MAX"),
+        status: NodeStatus {
+            partitions: Vec::new(),
+            system: None,
+            ..newest
+        },
+    };
+    Ok((header, endpoints))
+}

@@ -1,0 +1,78 @@
+//! A backup under load, and a new cluster from it with another number of partitions.
+
+use kapu::client::Client;
+use kapu::types::NodeId;
+
+use crate::harness::Cluster;
+use crate::ledger::{HELD, Ledger};
+use crate::load::Load;
+use crate::process::stderr;
+use crate::requests::{holder, must_lock, name, owner};
+
+async fn expect(cluster: &Cluster, line: &[&str], code: i32, text: &str) {
+    let output = cluster.run_kapu(line).await;
+    assert!(
+        output.status.code() == Some(code) && stderr(&output).contains(text),
+        "{line:?}: {output:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_client_continues_with_the_restored_cluster() {
+    let (mut cluster, folder) = (Cluster::start(3).await, tempfile::tempdir().unwrap());
+    let [file, new, used] = ["backup", "new", ""].map(|name| folder.path().join(name).display().to_string());
+    let (client, mut held) = (cluster.client().await, Vec::new());
+    for lock in (0..20).map(|number| name(&format!("kept-{number}"))) {
+        held.push((must_lock(&client, &lock, &owner("keeper"), HELD).await, lock));
+    }
+    let load = Load::start(&client, &Ledger::default(), 2);
+    load.make_progress().await;
+    // One endpoint forwards to the other leaders.
+    expect(
+        &cluster,
+        &["backup", &file, "--endpoints", cluster.endpoint(NodeId(2))],
+        0,
+        "",
+    )
+    .await;
+    load.stop().await;
+    expect(&cluster, &["backup", &file], 2, "--overwrite").await;
+    expect(&cluster, &["restore", &file, "--check"], 0, "").await;
+    expect(&cluster, &["restore", &file, "--data-dir", &used], 2, "is not empty").await;
+    expect(
+        &cluster,
+        &["restore", &file, "--data-dir", &new],
+        1,
+        "of the old cluster runs at",
+    )
+    .await;
+    let late = must_lock(&client, &name("late"), &owner("lost"), HELD).await;
+
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    cluster.restore(file.as_ref(), 3).await;
+    cluster.start_all();
+    cluster.ready().await;
+    let check = async |client: &Client| {
+        for (token, lock) in &held {
+            let (found, found_token, left) = holder(client, lock).await.expect("it is held");
+            assert!(
+                found == owner("keeper") && found_token == *token && left <= HELD,
+                "{lock}"
+            );
+        }
+    };
+    check(&client).await;
+    assert!(must_lock(&client, &name("late"), &owner("next"), HELD).await > late);
+    expect(
+        &cluster,
+        &["restore", &file, "--data-dir", &new],
+        1,
+        "already recovered or restored",
+    )
+    .await;
+
+    let second = cluster.add(2, NodeId(1));
+    cluster.settled(second).await;
+    cluster.remove(NodeId(1)).await;
+    check(&cluster.client().await).await;
+}
