@@ -98,6 +98,8 @@ pub struct NodeConfig {
     /// The node behaves like a version with this feature level. So the cluster does not rise above it, and that version
     /// can be started again.
     pub level: FeatureLevel,
+    /// Whether a node of the lock service records metrics.
+    pub has_metrics: bool,
 }
 
 /// How a node stores the recent group commits of its logs. Fixed when its data directory is created.
@@ -203,6 +205,7 @@ impl NodeConfig {
             lock_waiters_max: limits::LOCK_WAITERS_MAX_DEFAULT,
             watchers_max: limits::WATCHERS_MAX_DEFAULT,
             level: FeatureLevel::CURRENT,
+            has_metrics: false,
         }
     }
 

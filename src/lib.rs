@@ -38,7 +38,8 @@
 //! | `discovery` | finds the nodes of a cluster by DNS, multicast or a registry |
 //! | `cli` | the command `kapu` |
 //!
-//! All of them are on by default; `dns-srv` and `sqlite` are not. A program that only takes locks needs less:
+//! All of them are on by default; `dns-srv`, `sqlite`, `opentelemetry` and `otlp` are not.
+//! A program that only takes locks needs less:
 //!
 //! ```toml
 //! # The folder of your clone. Or use `git = "..."` with the address at which you found this repository.
@@ -72,9 +73,14 @@ pub mod audit;
 pub mod lock;
 #[doc(hidden)]
 pub mod map;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod metrics;
 #[doc(hidden)]
 pub mod raft;
 pub mod security;
+#[doc(hidden)]
+pub mod trace;
 
 #[doc(hidden)]
 pub mod admin;

@@ -191,6 +191,20 @@ impl From<usize> for Growth {
     }
 }
 
+/// The role in which a replica has applied an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Applier {
+    /// It has proposed the entry.
+    Leader {
+        /// The time since the proposal.
+        commit_time: Duration,
+    },
+    /// It has received the entry, or has stopped to lead.
+    Follower,
+    /// The entry was on its disk at the start, so it may have applied it before.
+    Restarted,
+}
+
 /// A saved row cannot be restored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot restore a row of the state: {0}")]
@@ -225,6 +239,8 @@ pub trait StateMachine: Send {
     /// that have none yet. An invalid command must have no effect. If the command cannot be decoded, call
     /// [`Outbox::stop_at`].
     fn apply(&mut self, now: LogTime, ticket: Ticket, command: &[u8], out: &mut Outbox);
+    /// Called after the last command of an entry, for metrics and traces. It must not change the replicated state.
+    fn applied(&mut self, _by: Applier) {}
     /// The approximate memory of the state, in bytes.
     fn bytes(&self) -> usize {
         0

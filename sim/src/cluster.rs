@@ -358,6 +358,7 @@ impl Cluster {
             watchers_max: kapu::limits::WATCHERS_MAX_DEFAULT,
             owner_locks_max: None,
             level: self.level(node),
+            has_metrics: node == 1,
         };
         config.checked().expect("options are within the limits")
     }

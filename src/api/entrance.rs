@@ -10,6 +10,8 @@ use tonic::Status;
 
 use super::audit;
 use super::forced::Notices;
+use super::metrics::Exporter;
+use super::observation::Observation;
 use super::port::Port;
 use super::principal::Principal;
 use crate::admin::{AdminCaller, AdminReply, AdminRequest};
@@ -21,6 +23,7 @@ use crate::error::{AdminError, CallError, Denied, NotLeader, RequestError};
 use crate::lock::{Command, ForcedRelease, HoldId, Outcome, Request};
 use crate::service::OutcomeCallback;
 use crate::status::NodeStatus;
+use crate::trace;
 use crate::types::{ClusterId, NodeId, PartitionId, Resource};
 use crate::wire::timeout_for_node;
 
@@ -105,6 +108,11 @@ impl Entrance {
         }
     }
 
+    /// Each known client may read the metrics, because they name no lock.
+    pub fn exporter(&self) -> Option<&Exporter> {
+        self.port.options.exporter.as_deref()
+    }
+
     pub fn brief_status(&self) -> NodeStatus {
         self.port.backend.brief_status()
     }
@@ -166,33 +174,54 @@ impl Entrance {
     }
 
     /// As [`super::Backend::submit`], if the sender has the permission.
-    pub fn submit(&self, request: Request, timeout: Duration, reply: OutcomeCallback) {
+    pub fn submit(
+        &self,
+        request: Request,
+        timeout: Duration,
+        reply: impl FnOnce(Result<Outcome, RequestError>) + Send + 'static,
+    ) {
+        let observation = Observation::begin(&self.port, &request);
+        let trace = observation.trace();
+        let reply = move |result| {
+            observation.end(&result);
+            reply(result);
+        };
         let request = match self.principal.authorize(request) {
             Ok(request) => request,
             Err(denied) => return reply(Err(denied.into())),
         };
-        match self.follow_up_of(&request) {
-            None => self.port.backend.submit(request, timeout, reply),
+        let reply: OutcomeCallback = match self.follow_up_of(&request) {
+            None => Box::new(reply),
             Some(follow_up) => {
                 let entrance = self.clone();
-                let finish = move |result| reply(entrance.finish(follow_up, result));
-                self.port.backend.submit(request, timeout, Box::new(finish));
+                Box::new(move |result| reply(entrance.finish(follow_up, result)))
             }
-        }
+        };
+        trace::call_in(trace, || self.port.backend.submit(request, timeout, reply));
     }
 
     /// As [`super::Backend::request`], if the sender has the permission.
     pub async fn request(&self, request: Request, timeout: Duration) -> Result<Answered, RequestError> {
-        let request = self.principal.authorize(request)?;
-        let (follow_up, partition) = (self.follow_up_of(&request), request.partition(self.port.partitions));
-        let mut result = self.port.backend.request(request, timeout).await;
-        if let Some(follow_up) = follow_up {
-            result = self.finish(follow_up, result);
-        }
+        let (observation, partition) = (
+            Observation::begin(&self.port, &request),
+            request.partition(self.port.partitions),
+        );
+        let result = trace::poll_in(observation.trace(), self.execute(request, timeout)).await;
+        observation.end(&result);
         Ok(Answered {
             outcome: result?,
             leader: self.port.backend.leader_address(partition),
         })
+    }
+
+    async fn execute(&self, request: Request, timeout: Duration) -> Result<Outcome, RequestError> {
+        let request = self.principal.authorize(request)?;
+        let follow_up = self.follow_up_of(&request);
+        let result = self.port.backend.request(request, timeout).await;
+        match follow_up {
+            Some(follow_up) => self.finish(follow_up, result),
+            None => result,
+        }
     }
 
     fn follow_up_of(&self, request: &Request) -> Option<FollowUp> {

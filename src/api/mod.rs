@@ -21,6 +21,8 @@ mod forced;
 mod grpc;
 mod health;
 mod kahuna;
+mod metrics;
+mod observation;
 mod port;
 mod principal;
 mod rest;
@@ -52,6 +54,7 @@ use crate::status::SecurityStatus;
 use backend::Backend;
 use entrance::Entrance;
 use forced::Pipelines;
+pub use metrics::Exporter;
 use port::{Guarded, Port};
 
 /// A client is disconnected if it does not reply to a keep-alive ping: sent after this time, with the same timeout.
@@ -66,6 +69,8 @@ pub struct Options {
     pub security_status: watch::Receiver<SecurityStatus>,
     /// Whether gRPC reflection describes the services.
     pub reflection: bool,
+    /// Serves `/metrics`, unless that is disabled.
+    pub exporter: Option<Arc<Exporter>>,
     /// Starts the tasks that clean up after clients.
     pub spawn: Arc<dyn Spawn>,
     /// The seed for the ids of leases. It must differ between all processes.
@@ -128,6 +133,7 @@ impl Listener {
 fn routes(options: &Options) -> Routes {
     let http = rest::router().merge(kahuna::router()).merge(health::router());
     let http = http
+        .merge(metrics::router())
         .method_not_allowed_fallback(rest::wrong_method)
         .fallback(unknown_path);
     let mut routes = Routes::from(axum::Router::new());

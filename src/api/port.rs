@@ -24,6 +24,7 @@ use crate::limits;
 use crate::network::ForwardedRequests;
 use crate::security::{Authenticated, Denied, Security};
 use crate::server::{ConnectionState, RareWarning};
+use crate::trace::{self, Trace, Traced};
 use crate::types::NodeId;
 
 /// The port for clients, or the part of the port for peers that serves forwarded requests.
@@ -77,7 +78,11 @@ impl Port {
             ..Self::for_clients(
                 backend,
                 self.security.clone(),
-                self.options.clone(),
+                // The node of the client has counted these requests.
+                Options {
+                    exporter: None,
+                    ..self.options.clone()
+                },
                 self.running.clone(),
             )
         }
@@ -141,7 +146,7 @@ pub struct Guarded {
 impl Service<Request<Body>> for Guarded {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Either<<Routes as Service<Request<Body>>>::Future, Ready<Result<Self::Response, Infallible>>>;
+    type Future = Either<Traced<<Routes as Service<Request<Body>>>::Future>, Ready<Result<Self::Response, Infallible>>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
@@ -153,7 +158,11 @@ impl Service<Request<Body>> for Guarded {
                 request
                     .extensions_mut()
                     .insert(Entrance::new(Arc::clone(&self.port), principal));
-                Either::Left(self.routes.call(request))
+                let trace = request
+                    .headers()
+                    .get("traceparent")
+                    .and_then(|value| Trace::parse(value.to_str().ok()?));
+                Either::Left(trace::poll_in(trace, self.routes.call(request)))
             }
             Err(denied) => Either::Right(ready(Ok(self.port.refuse(&request, denied)))),
         }

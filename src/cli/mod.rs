@@ -21,6 +21,8 @@ pub mod lock;
 pub mod logging;
 pub mod node;
 pub mod ops;
+#[cfg(feature = "otlp")]
+mod otlp;
 pub mod output;
 pub mod recover;
 pub mod restore;
@@ -48,6 +50,7 @@ use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
 use crate::config::CLIENT_ADDRESS_DEFAULT;
 use crate::security::{Credentials, NODE_NAME_DEFAULT, Tls};
+use crate::trace::{self, Trace};
 
 const EXIT_CODES: &str = "Exit codes:
   0 success, yes          1 no, or could not start   2 invalid arguments
@@ -356,6 +359,15 @@ fn run(cli: Cli) -> Result<Exit, Failure> {
 
 /// Runs a command that needs a client, on one thread: clients use little CPU.
 fn with_client(global: &Global, work: impl AsyncFnOnce(Client) -> Result<Exit, Failure>) -> Result<Exit, Failure> {
+    let parent = std::env::var("TRACEPARENT").ok();
+    let trace = parent.as_deref().and_then(Trace::parse);
+    #[cfg(feature = "otlp")]
+    let (_export, root) = (
+        otlp::Export::start("kapu-client", None),
+        parent.map_or_else(|| trace::Span::root("kapu"), |_| None),
+    );
+    #[cfg(feature = "otlp")]
+    let trace = trace.or(root.as_ref().map(trace::Span::trace));
     block_on(async {
         let client = Client::connect_with(&global.endpoints, global.credentials()?).await?;
         let client = match global.cluster.as_deref().filter(|cluster| !cluster.is_empty()) {
@@ -363,7 +375,7 @@ fn with_client(global: &Global, work: impl AsyncFnOnce(Client) -> Result<Exit, F
             None => client,
         };
         let client = client.with_timeout(global.timeout);
-        work(client).await
+        trace::poll_in(trace, work(client)).await
     })
 }
 

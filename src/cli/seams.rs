@@ -81,6 +81,7 @@ pub async fn serve_clients(
 ) -> Result<BoxFuture<'static, ()>, Failure> {
     let options = api::Options {
         reflection: config.reflection,
+        exporter: api::Exporter::new(node.node(), &config.data_dir, network.security.credentials.tls.clone()),
         security_status,
         open_probes: config.security.open_probes,
         spawn: Arc::new(FailStop(Arc::new(TokioSpawn))),

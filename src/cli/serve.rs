@@ -84,6 +84,8 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     let config = args.resolve(global)?;
     logging::start(log_format, logging::FILTER_NODE, config.security.audit_log.as_deref())?;
     seams::raise_descriptor_limit();
+    #[cfg(feature = "otlp")]
+    let _export = super::otlp::Export::start("kapu", Some(&config.node.client_address));
     let runtime = build_runtime(config.threads)?;
     let result = runtime.block_on(serve(config, with_parent));
     runtime.shutdown_background();

@@ -115,6 +115,9 @@ pub struct Settings {
     /// Whether gRPC reflection describes the services to tools such as grpcurl [default: true]
     #[arg(long, env = "KAPU_REFLECTION", value_name = "BOOL")]
     pub reflection: Option<bool>,
+    /// Whether the port for clients serves /metrics for Prometheus [default: true]
+    #[arg(long, env = "KAPU_METRICS", value_name = "BOOL")]
+    pub metrics: Option<bool>,
     /// Keep the cluster at this feature level, so that an upgrade can be undone [default: the newest of this version]
     #[arg(long, env = "KAPU_FEATURE_LEVEL", value_name = "N")]
     pub feature_level: Option<u32>,
@@ -258,6 +261,7 @@ impl Settings {
             log_engine: self.log_engine.or(other.log_engine),
             threads: self.threads.or(other.threads),
             reflection: self.reflection.or(other.reflection),
+            metrics: self.metrics.or(other.metrics),
             feature_level: self.feature_level.or(other.feature_level),
             peer_protocol: self.peer_protocol.or(other.peer_protocol),
             announce: self.announce.or(other.announce),
@@ -324,6 +328,7 @@ impl Settings {
             lock_waiters_max: self.lock_waiters_max.unwrap_or(limits::LOCK_WAITERS_MAX_DEFAULT),
             watchers_max: self.watchers_max.unwrap_or(limits::WATCHERS_MAX_DEFAULT),
             log_engine: self.log_engine,
+            has_metrics: self.metrics.unwrap_or(true),
             level: self.feature_level.map_or(FeatureLevel::CURRENT, FeatureLevel),
             ..NodeConfig::newcomer(node_id, &peer_address)
         };

@@ -16,6 +16,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use http::Uri;
 
 use super::caller::OnForcedRelease;
@@ -25,9 +26,10 @@ use crate::clock::{BoxFuture, Clock};
 use crate::env::Spawn;
 use crate::error::{AdminError, CallError};
 use crate::limits;
-use crate::lock::{ForcedRelease, Outcome, Request};
+use crate::lock::{ForcedRelease, Outcome, Request, RequestKind};
 use crate::security::Credentials;
 use crate::status::NodeStatus;
+use crate::trace::{self, Side, Span};
 use crate::types::ClusterId;
 use connection::Connection;
 
@@ -146,7 +148,14 @@ impl Caller for GrpcCaller {
         let connection = self.connection(endpoint);
         let timer = self.clock.sleep(timeout);
         let deadline = self.clock.now().saturating_add(timeout);
-        connection.call(options, request, deadline, timer)
+        let Some(parent) = trace::current() else {
+            return connection.call(options, request, deadline, timer);
+        };
+        let mut span = Span::start(parent, Side::Client, RequestKind::of(&request).name());
+        span.set("server.address", endpoint);
+        let trace = Some(span.trace());
+        let call = trace::call_in(trace, || connection.call(options, request, deadline, timer));
+        Box::pin(trace::poll_in(trace, call).inspect(|result| span.end(result)))
     }
 
     fn on_forced_release(&self, listener: Weak<dyn OnForcedRelease>) {

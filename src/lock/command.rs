@@ -223,6 +223,64 @@ pub enum Request {
     Watch(WatchRequest),
 }
 
+/// The kind of a request, for metrics and traces: a position in [`RequestKind::NAMES`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "see the commands and queries")]
+pub enum RequestKind {
+    TryLock,
+    Lock,
+    Extend,
+    Unlock,
+    Leave,
+    SetInfo,
+    KeepAlive,
+    ForceRelease,
+    Get,
+    List,
+    Watch,
+}
+
+impl RequestKind {
+    /// The names of all kinds, in order.
+    pub const NAMES: [&str; Self::Watch as usize + 1] = [
+        "try_lock",
+        "lock",
+        "extend",
+        "unlock",
+        "leave",
+        "set_info",
+        "keep_alive",
+        "force_release",
+        "get",
+        "list",
+        "watch",
+    ];
+
+    /// The kind of `request`.
+    #[must_use]
+    pub const fn of(request: &Request) -> Self {
+        match request {
+            Request::Command(Command::Lock(Acquire { waits: false, .. })) => Self::TryLock,
+            Request::Command(Command::Lock(_)) => Self::Lock,
+            Request::Command(Command::Extend { .. }) => Self::Extend,
+            Request::Command(Command::Unlock { .. }) => Self::Unlock,
+            Request::Command(Command::Leave { .. }) => Self::Leave,
+            Request::Command(Command::SetInfo { .. }) => Self::SetInfo,
+            Request::Command(Command::KeepAlive { .. }) => Self::KeepAlive,
+            Request::Command(Command::ForceRelease { .. }) => Self::ForceRelease,
+            Request::Query(Query::Get { .. }) => Self::Get,
+            Request::Query(Query::List { .. }) => Self::List,
+            Request::Watch(_) => Self::Watch,
+        }
+    }
+
+    /// Its name.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        Self::NAMES[self as usize]
+    }
+}
+
 impl Request {
     /// The same request, sent by `identity`.
     #[must_use]

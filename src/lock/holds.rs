@@ -302,6 +302,10 @@ impl Holds {
         self.by_deadline.first().map(|(end, ..)| *end)
     }
 
+    pub const fn count(&self) -> usize {
+        self.holds
+    }
+
     /// The approximate memory of all holds, in bytes.
     pub const fn bytes(&self) -> usize {
         self.bytes

@@ -61,7 +61,7 @@ mod waiters;
 #[cfg(test)]
 mod tests;
 
-pub use command::{Acquire, Bookmark, Command, HoldId, ListRange, Query, Request, WatchRequest};
+pub use command::{Acquire, Bookmark, Command, HoldId, ListRange, Query, Request, RequestKind, WatchRequest};
 pub use event::{Event, EventKind, ForcedRelease};
 pub use holds::Change;
 pub use outcome::{Holder, Listed, Outcome, WatchedEvent};

@@ -4,6 +4,7 @@
 //! storage need not write the whole table. It does not know the wire format and never waits.
 
 mod changing;
+mod counts;
 mod ending;
 mod line;
 mod listing;
@@ -21,6 +22,7 @@ use super::succession::Succession;
 use super::waiters::{self, Turn, Waiters};
 use crate::machine::Ticket;
 use crate::types::{AcquisitionId, FencingToken, Info, LogTime, Owner, Resource};
+pub use counts::Counts;
 
 /// The locks of one partition.
 ///
@@ -56,6 +58,7 @@ pub struct Table {
     /// The waiters that have changed since that call, and whether they may have a saved row.
     changed_turns: BTreeMap<Turn, bool>,
     counter_changed: bool,
+    counts: Counts,
 }
 
 impl Table {
@@ -204,12 +207,6 @@ impl Table {
     #[must_use]
     pub const fn last_token(&self) -> FencingToken {
         self.last_token
-    }
-
-    /// The number of holds.
-    #[must_use]
-    pub fn held(&self) -> usize {
-        self.holds.iter().count()
     }
 
     /// Sets log time to `now` and removes all leases that end at or before it. Locks that become free are granted to
@@ -431,6 +428,7 @@ impl Table {
     }
 
     fn report(&mut self, kind: EventKind, resource: &Resource, hold: &Hold) {
+        self.counts.add(kind);
         if self.keeps_events {
             self.events.push(Event::of_hold(kind, resource, hold, self.now));
         }

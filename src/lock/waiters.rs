@@ -89,6 +89,10 @@ pub(super) struct Waiters {
 }
 
 impl Waiters {
+    pub fn count(&self) -> usize {
+        self.by_turn.len()
+    }
+
     /// The turn for the next new waiter.
     pub fn next_turn(&self) -> Turn {
         let last = self.by_turn.last_key_value();

@@ -109,6 +109,12 @@ impl Peers {
         Some(self.lock().get(&peer)?.current.borrow().clone())
     }
 
+    /// The size of the messages that wait for `peer`.
+    #[must_use]
+    pub fn queued_bytes(&self, peer: NodeId) -> usize {
+        self.lock().get(&peer).map_or(0, |connection| connection.queue.bytes())
+    }
+
     fn open(&self, peer: NodeId, addresses: &[String]) -> Arc<Connection> {
         let (running, mut stopped) = watch::channel(());
         let sender = Sender::new(&self.env, &self.own, peer, addresses, &self.gate, &self.hybrid);

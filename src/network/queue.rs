@@ -57,6 +57,10 @@ impl PeerQueue {
         }
     }
 
+    pub fn bytes(&self) -> usize {
+        self.lock().bytes
+    }
+
     /// Drops all messages, because they are outdated.
     pub fn clear(&self) {
         *self.lock() = Waiting::default();

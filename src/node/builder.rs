@@ -6,6 +6,7 @@ use crate::config::NodeConfig;
 use crate::env::Env;
 use crate::events::{Events, Feed};
 use crate::machine::{NewMachine, StateMachine};
+use crate::metrics::{Metrics, TimedDisk};
 use crate::node::{Node, StartError};
 use crate::partition::Observer;
 use crate::storage::{FailureHandler, Identity, Opened, StorageError};
@@ -22,6 +23,7 @@ pub struct NodeBuilder {
     pub(super) observer: Option<Arc<dyn Observer>>,
     pub(super) storage: Option<OpenStorage>,
     pub(super) feed: Feed,
+    pub(super) metrics: Option<Arc<Metrics>>,
 }
 
 impl Node {
@@ -40,6 +42,7 @@ impl Node {
             observer: None,
             storage: None,
             feed: Feed::default(),
+            metrics: None,
         }
     }
 
@@ -61,6 +64,13 @@ impl NodeBuilder {
     #[must_use]
     pub fn observer(mut self, observer: Arc<dyn Observer>) -> Self {
         self.observer = Some(observer);
+        self
+    }
+
+    /// Lets the node record its metrics.
+    pub(crate) fn metrics(mut self, metrics: Arc<Metrics>) -> Self {
+        self.env.disk = Arc::new(TimedDisk::new(&self.env, Arc::clone(&metrics)));
+        self.metrics = Some(metrics);
         self
     }
 

@@ -17,6 +17,7 @@ use crate::events::{Events, Feed, NodeEvent};
 use crate::limits;
 use crate::machine::Answer;
 use crate::map::MapNode;
+use crate::metrics::Metrics;
 use crate::network::{Gate, Inbound};
 use crate::node::backup::Backups;
 use crate::node::directory::Directory;
@@ -48,6 +49,7 @@ pub(super) struct Inner {
     pub feed: Feed,
     pub failure: FailureCell,
     pub backups: Backups,
+    pub metrics: Option<Arc<Metrics>>,
 }
 
 /// The public state of a partition.

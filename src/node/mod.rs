@@ -100,6 +100,7 @@ mod join;
 mod local;
 mod mailboxes;
 mod map;
+mod measures;
 mod partitions;
 mod recovery;
 mod restore;
@@ -123,7 +124,7 @@ pub use crate::config::{LogEngine, NodeConfig};
 pub use crate::env::Env;
 pub use crate::error::PartitionError;
 pub use crate::events::{Events, Lagged, NodeEvent};
-pub use crate::machine::{Answer, Outbox, Recovery, RestoreError, Row, StateEvent, StateMachine, Ticket};
+pub use crate::machine::{Answer, Applier, Outbox, Recovery, RestoreError, Row, StateEvent, StateMachine, Ticket};
 pub use crate::network::{GrpcNetwork, MemoryNetwork, PeerProtocol};
 pub use crate::partition::{WatchRequest, Watched};
 #[doc(inline)]

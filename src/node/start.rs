@@ -60,17 +60,9 @@ impl NodeBuilder {
 
     /// Starts everything that does not contact other nodes.
     async fn launch(self) -> Result<(Node, Tasks), StartError> {
-        let Self {
-            env,
-            config,
-            machines,
-            observer,
-            storage,
-            feed,
-        } = self;
-        let config = config.checked()?;
+        let (env, config) = (self.env, self.config.checked()?);
         let failure = FailureCell::new();
-        let opened = open_storage(&env, &config, storage, &failure)?;
+        let opened = open_storage(&env, &config, self.storage, &failure)?;
         let own = own_node(&config, &opened);
         let gate = gate(&config, &opened, &failure);
         let (stop, stopped) = watch::channel(false);
@@ -84,7 +76,7 @@ impl NodeBuilder {
         );
         let (roster, mailboxes) = (Arc::clone(&exchange.roster), Arc::clone(&exchange.mailboxes));
         let on_map = on_map(&exchange, &known.remember, config.level, failure.clone());
-        let machines = map::with_map(machines, mailboxes.system(), on_map);
+        let machines = map::with_map(self.machines, mailboxes.system(), on_map);
         let (inbound, listener) = listen(&env, &config, own.clone(), known, &exchange, &stopped).await?;
         let shared = Shared {
             clock: Arc::clone(&env.clock),
@@ -92,8 +84,9 @@ impl NodeBuilder {
             log: opened.log,
             state: opened.state,
             outbound: Arc::clone(&exchange) as _,
-            feed: feed.clone(),
-            observer,
+            feed: self.feed.clone(),
+            observer: self.observer,
+            metrics: self.metrics.clone(),
             spawn: Arc::clone(&env.spawn),
             snapshots: SnapshotShared::new(machines, config.keeping.snapshot_bytes_max),
             on_members: on_members(&roster, &gate, mailboxes.system()),
@@ -118,7 +111,8 @@ impl NodeBuilder {
             inbound,
             roster,
             partitions,
-            feed,
+            feed: self.feed,
+            metrics: self.metrics,
             failure,
         }));
         let storage = opened.closed;

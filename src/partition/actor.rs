@@ -12,6 +12,7 @@ use crate::clock::Clock;
 use crate::env::Spawn;
 use crate::events::{Feed, NodeEvent};
 use crate::hlc::SharedHybridClock;
+use crate::metrics::Metrics;
 use crate::partition::core::{AppliedEntry, Core, Effects, Members};
 use crate::partition::event::Event;
 use crate::partition::event_loop::SharedEffects;
@@ -22,7 +23,7 @@ use crate::partition::observer::Observer;
 use crate::partition::sleepers::{Heartbeats, Sleep, Summary};
 use crate::partition::snapshots::{SnapshotShared, SnapshotTasks};
 use crate::raft::sleep::Contact;
-use crate::raft::{Message, Persist};
+use crate::raft::{Message, Persist, Role};
 use crate::status::PartitionStatus;
 use crate::storage::{InstallWrite, LogStore, LogWrite, StateMark, StateStore, StateWrite};
 use crate::types::{Index, NodeId, PartitionId, Term};
@@ -53,6 +54,8 @@ pub struct Shared {
     pub feed: Feed,
     /// The observer, if there is one.
     pub observer: Option<Arc<dyn Observer>>,
+    /// The metrics, if they are enabled.
+    pub metrics: Option<Arc<Metrics>>,
     /// Spawns the tasks that run beside the actor.
     pub spawn: Arc<dyn Spawn>,
     /// The shared objects for snapshots.
@@ -302,13 +305,16 @@ impl Actor {
     }
 
     /// Publishes the leader, if it has changed.
-    fn publish_leader(&mut self, term: Term) {
+    fn publish_leader(&mut self, term: Term, role: Role) {
         let leader = self.core.leader();
         let now = leader.map(|leader| (leader, term));
         if self.published_leader == now {
             return;
         }
         self.published_leader = now;
+        if let (Some(metrics), Some(_), Role::Leader) = (&self.shared.metrics, leader, role) {
+            metrics.leader_changes.inc();
+        }
         self.leader.send_replace(leader);
         if self.shared.feed.has_subscribers() {
             let partition = self.partition;
@@ -332,7 +338,7 @@ impl Actor {
                 "role"
             );
         }
-        self.publish_leader(status.term);
+        self.publish_leader(status.term, status.role);
         *self.status.lock().unwrap_or_else(PoisonError::into_inner) = status;
     }
 }

@@ -415,7 +415,7 @@ impl Core {
             self.change_role();
         }
         for entry in apply {
-            let hlc = match self.apply(&entry, &mut effects.entries) {
+            let hlc = match self.apply(&entry, now, &mut effects.entries) {
                 Ok(hlc) => hlc,
                 Err(reason) => {
                     effects.failure = Some(Failure::Unreadable(reason));

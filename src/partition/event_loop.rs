@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use crate::config::NodeConfig;
+use crate::metrics::seconds;
 use crate::partition::actor::{Actor, OnFailure, Shared};
 use crate::partition::event::Event;
 use crate::partition::failure::Failure;
@@ -145,13 +146,29 @@ impl EventLoop {
         }
     }
 
+    /// Writes complete in order, so the last one of an iteration times them all.
+    fn timed(&self, write: LogWrite) -> LogWrite {
+        let Some(metrics) = self.shared.metrics.clone() else {
+            return write;
+        };
+        let (clock, began) = (Arc::clone(&self.shared.clock), self.shared.clock.now());
+        metrics.log_queue.inc();
+        let done = Box::new(move || {
+            metrics.log_queue.dec();
+            metrics.log_write.observe(seconds(began, clock.now()));
+            (write.done)();
+        });
+        LogWrite { done, ..write }
+    }
+
     fn carry_out(&self, flush: SharedEffects) {
         let SharedEffects {
-            writes,
+            mut writes,
             messages,
             compact,
         } = flush;
-        if !writes.is_empty() {
+        if let Some(last) = writes.pop() {
+            writes.push(self.timed(last));
             self.shared.log.write(writes);
         }
         if !messages.is_empty() {

@@ -162,6 +162,18 @@ impl Mailbox {
         self.event_loop
     }
 
+    /// The number of requests in progress.
+    #[must_use]
+    pub fn requests(&self) -> usize {
+        self.counters.requests.load(Ordering::Relaxed)
+    }
+
+    /// The number of waiting messages.
+    #[must_use]
+    pub fn messages(&self) -> usize {
+        self.counters.messages.load(Ordering::Relaxed)
+    }
+
     /// Sends a command.
     ///
     /// # Panics

@@ -47,6 +47,8 @@ struct Read {
 /// An entry that was proposed here and is not applied yet.
 struct Proposed {
     index: Index,
+    /// The monotonic time of the proposal.
+    at: Duration,
     callers: Callers,
     growth: Growth,
 }
@@ -93,17 +95,30 @@ impl Pending {
     }
 
     /// Adds the callers of the entry at `index`, and keeps `growth` until the entry is applied.
-    pub fn add_entry(&mut self, index: Index, callers: Callers, growth: Growth) {
+    pub fn add_entry(&mut self, index: Index, at: Duration, callers: Callers, growth: Growth) {
         assert!(
             self.entries.back().is_none_or(|last| last.index < index),
             "entries are proposed in order"
         );
-        self.entries.push_back(Proposed { index, callers, growth });
+        self.entries.push_back(Proposed {
+            index,
+            at,
+            callers,
+            growth,
+        });
     }
 
     /// The number of bytes that the proposed entries may add to the state.
     pub fn growth(&self) -> usize {
         self.entries.iter().map(|entry| entry.growth.bytes).sum()
+    }
+
+    /// When the entry at `index`, which is applied next, was proposed here.
+    pub fn proposed_at(&self, index: Index) -> Option<Duration> {
+        self.entries
+            .front()
+            .filter(|first| first.index == index)
+            .map(|first| first.at)
     }
 
     /// Removes and returns the callers of the entry at `index`, which is being applied.

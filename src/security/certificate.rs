@@ -49,6 +49,14 @@ impl Certificate {
         names.next().is_none().then(|| name.to_owned())
     }
 
+    /// The end of its validity, in seconds since the Unix epoch.
+    #[cfg(feature = "node")]
+    #[must_use]
+    pub fn expires_at(&self) -> Option<i64> {
+        let (_, parsed) = x509_parser::parse_x509_certificate(&self.der).ok()?;
+        Some(parsed.validity().not_after.timestamp())
+    }
+
     /// A text for users in the last 30 days of its validity, or in the last quarter if that is shorter. It changes once
     /// a day. `now` counts from the Unix epoch.
     #[cfg(feature = "node")]

@@ -11,7 +11,8 @@ use crate::lock::{Bookmark, Command, Event, Outcome, Query, Request, WatchReques
 use crate::node::NodeHandle;
 use crate::partition::watches::KeptEvent;
 use crate::partition::{self, Watched};
-use crate::types::{ClusterId, PartitionId};
+use crate::trace;
+use crate::types::{ClusterId, FeatureLevel, PartitionId};
 use crate::wire::lock;
 
 use super::keep_alive;
@@ -103,7 +104,12 @@ impl LockHandle {
     }
 
     fn replicate(&self, partition: PartitionId, command: Command, timeout: Duration, reply: OutcomeCallback) {
-        let command = lock::encode_command(&command);
+        let mut command = lock::encode_command(&command);
+        if let Some(trace) = trace::current()
+            && self.0.map().level >= FeatureLevel::TRACES
+        {
+            command = lock::with_trace(trace, &command);
+        }
         self.0.replicate_with(partition, command, timeout, translated(reply));
     }
 

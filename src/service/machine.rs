@@ -9,12 +9,14 @@ use std::num::NonZeroUsize;
 use bytes::Bytes;
 
 use super::audit;
+use super::meter::Meter;
 use super::owners::Owners;
 use crate::clock::millis;
 use crate::limits;
 use crate::lock::{Change, Command, Succession, Table};
-use crate::machine::{Answer, Growth, Outbox, Recovery, RestoreError, Row, StateMachine, Ticket};
-use crate::types::{FencingToken, Full, LogTime, PartitionId};
+use crate::machine::{Answer, Applier, Growth, Outbox, Recovery, RestoreError, Row, StateMachine, Ticket};
+use crate::trace::{Side, Span, Trace};
+use crate::types::{FeatureLevel, FencingToken, Full, LogTime, PartitionId};
 use crate::wire::lock::{self, Logged};
 
 /// If at least this much memory is free, the leader does not decode each command before it enters the log: one command
@@ -31,9 +33,12 @@ pub struct LockMachine {
     limits: Limits,
     /// The table comes from saved rows, and the audit log does not say that yet.
     is_restored: bool,
+    meter: Option<Meter>,
+    /// The traced commands of the entry that is being applied.
+    traced: Vec<(Trace, Ticket)>,
 }
 
-/// The limits that an operator has set. They affect only which commands a leader accepts.
+/// The limits that an operator has set. They never change the outcome of a command in the log.
 #[derive(Clone)]
 pub struct Limits {
     /// The memory for the locks of all partitions on this node.
@@ -42,11 +47,13 @@ pub struct Limits {
     pub waiters_max: NonZeroUsize,
     /// The number of locks of each owner, if that is limited.
     pub owners: Option<Owners>,
+    /// A newer command stops the node, as it would stop a version with this level.
+    pub level: FeatureLevel,
 }
 
 impl LockMachine {
     /// An empty state machine that grants no token below `first_token` after this node has become leader.
-    pub fn new(partition: PartitionId, limits: Limits, first_token: FencingToken) -> Self {
+    pub fn new(partition: PartitionId, limits: Limits, first_token: FencingToken, meter: Option<Meter>) -> Self {
         let mut table = Table::default();
         if limits.owners.is_some() {
             table.watch_owners();
@@ -54,6 +61,8 @@ impl LockMachine {
         Self {
             partition,
             is_restored: false,
+            traced: Vec::new(),
+            meter,
             table,
             first_token,
             limits,
@@ -132,10 +141,20 @@ impl StateMachine for LockMachine {
         }
         self.table.keep_events(out.keeps_events() || crate::audit::is_enabled());
         self.table.advance(now);
+        // After a snapshot, no entry may follow.
+        if let Some(meter) = &self.meter {
+            meter.record_size(&self.table);
+        }
         self.finish("", out);
     }
 
     fn apply(&mut self, now: LogTime, ticket: Ticket, bytes: &[u8], out: &mut Outbox) {
+        if let Some((trace, _)) = lock::split_trace(bytes) {
+            if self.limits.level < FeatureLevel::TRACES {
+                return out.stop_at(ticket, "it is newer than --feature-level");
+            }
+            self.traced.push((trace, ticket));
+        }
         match lock::decode_logged(bytes) {
             Err(error) => out.stop_at(ticket, error),
             Ok(Logged::Command(command)) => {
@@ -150,6 +169,18 @@ impl StateMachine for LockMachine {
                 out.answer(ticket, ());
                 self.finish("", out);
             }
+        }
+    }
+
+    fn applied(&mut self, by: Applier) {
+        for (trace, ticket) in self.traced.drain(..).filter(|_| by != Applier::Restarted) {
+            let mut span = Span::start(trace, Side::Replica, "apply");
+            span.set("kapu.role", if by == Applier::Follower { "follower" } else { "leader" });
+            span.set("kapu.partition", self.partition);
+            span.set("kapu.index", ticket.index);
+        }
+        if let Some(meter) = &self.meter {
+            meter.record_entry(&mut self.table, by);
         }
     }
 

@@ -8,6 +8,7 @@ mod forward;
 mod handle;
 mod keep_alive;
 mod machine;
+mod meter;
 mod owners;
 #[cfg(test)]
 mod tests;
@@ -21,9 +22,11 @@ pub use handle::{LockHandle, OutcomeCallback};
 use crate::config::NodeConfig;
 use crate::env::Env;
 use crate::machine::NewMachine;
+use crate::metrics::Metrics;
 use crate::node::{Node, NodeBuilder, StartError};
-use crate::types::FencingToken;
+use crate::types::{FeatureLevel, FencingToken};
 use machine::{Limits, LockMachine};
+use meter::Meter;
 use owners::Owners;
 
 /// Creates the state machines of lock partitions.
@@ -33,8 +36,9 @@ pub fn machines(first_token: FencingToken) -> NewMachine {
         bytes_max: usize::MAX,
         waiters_max: NonZeroUsize::MAX,
         owners: None,
+        level: FeatureLevel::CURRENT,
     };
-    Arc::new(move |partition| Box::new(LockMachine::new(partition, limits.clone(), first_token)))
+    Arc::new(move |partition| Box::new(LockMachine::new(partition, limits.clone(), first_token, None)))
 }
 
 /// A node that replicates locks and is not started yet. Its cluster grants no fencing token below `first_token`.
@@ -44,10 +48,18 @@ pub fn builder(env: Env, config: NodeConfig, first_token: FencingToken) -> NodeB
         bytes_max: config.state_bytes_max,
         waiters_max: config.lock_waiters_max,
         owners: config.owner_locks_max.map(Owners::new),
+        level: config.level,
     };
-    Node::builder(env, config, move |partition| {
-        Box::new(LockMachine::new(partition, limits.clone(), first_token))
-    })
+    let metrics = config.has_metrics.then(Arc::<Metrics>::default);
+    let shared = metrics.clone();
+    let builder = Node::builder(env, config, move |partition| {
+        let meter = shared.clone().map(|metrics| Meter::new(metrics, partition));
+        Box::new(LockMachine::new(partition, limits.clone(), first_token, meter))
+    });
+    match metrics {
+        Some(metrics) => builder.metrics(metrics),
+        None => builder,
+    }
 }
 
 /// Starts a node that replicates locks.

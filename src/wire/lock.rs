@@ -10,11 +10,14 @@ use super::reader::Fields;
 use super::writer::{self, Value};
 use super::{DecodeError, pb};
 use crate::lock::{Acquire, Command, HoldId, ListRange, Query, Succession};
+use crate::trace::Trace;
 use crate::types::{
     AcquisitionId, FencingToken, Identity, Info, InvalidInput, Owner, PartitionId, Permits, Resource, SESSION_PREFIX,
     check_lock_delay, check_permits, check_prefix, check_ttl,
 };
 
+/// No protobuf message begins with this byte.
+const TRACED: u8 = 0;
 const TRY_LOCK: u64 = pb::CommandKind::TryLock as u64;
 const LOCK: u64 = pb::CommandKind::Lock as u64;
 const EXTEND: u64 = pb::CommandKind::Extend as u64;
@@ -149,10 +152,28 @@ fn encode_hold((resource, fencing_token): &(Resource, FencingToken)) -> Bytes {
     ])
 }
 
+/// Puts a trace before an encoded command. Only for logs with [`FeatureLevel::TRACES`](crate::types::FeatureLevel).
+#[must_use]
+pub fn with_trace(trace: Trace, command: &[u8]) -> Bytes {
+    [&[TRACED][..], &trace.id, &trace.span, command].concat().into()
+}
+
+/// The trace of an encoded command, and the rest; `None` if it has no trace.
+#[must_use]
+pub fn split_trace(command: &[u8]) -> Option<(Trace, &[u8])> {
+    let (&id, rest) = command.strip_prefix(&[TRACED])?.split_first_chunk()?;
+    let (&span, rest) = rest.split_first_chunk()?;
+    Some((Trace { id, span }, rest))
+}
+
+fn fields_of(command: &[u8]) -> Fields<'_> {
+    Fields::of(split_trace(command).map_or(command, |(_, rest)| rest))
+}
+
 /// The name of the lock, if this is an encoded request for a lock, and whether it waits. Does not decode the rest.
 #[must_use]
 pub fn wanted(command: &[u8]) -> Option<(&str, bool)> {
-    let mut fields = Fields::of(command);
+    let mut fields = fields_of(command);
     let kind = fields.read().ok()??.varint().ok()?;
     if ![TRY_LOCK, LOCK].contains(&kind) {
         return None;
@@ -167,7 +188,7 @@ pub fn wanted(command: &[u8]) -> Option<(&str, bool)> {
 #[must_use]
 pub fn may_affect(command: &[u8], name: &str, owner: &Owner) -> bool {
     let parts = || {
-        let mut fields = Fields::of(command);
+        let mut fields = fields_of(command);
         let kind = fields.read().ok()??.varint().ok()?;
         let mut next = || fields.read().ok().flatten()?.bytes().ok();
         Some((kind, next(), next()))
@@ -220,7 +241,7 @@ struct Parts<'a> {
 
 impl<'a> Parts<'a> {
     fn read(bytes: &'a [u8]) -> Result<Self, DecodeError> {
-        let (mut parts, mut fields) = (Self::default(), Fields::of(bytes));
+        let (mut parts, mut fields) = (Self::default(), fields_of(bytes));
         while let Some(field) = fields.read()? {
             match field.number {
                 1 => parts.kind = field.varint()?,

@@ -209,6 +209,7 @@ pub fn timeout_for_wait(wait: Duration) -> Duration {
 #[must_use]
 pub fn encode_request(id: u64, request: &Request, timeout: Duration) -> pb::PipelineRequest {
     pb::PipelineRequest {
+        traceparent: String::new(),
         id,
         operation: Some(encode_operation(request)),
         cluster_id: 0,

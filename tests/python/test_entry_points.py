@@ -12,7 +12,7 @@ from secure import SecureCluster, User
 
 ENTRY_POINTS = [line.split()[:3] for line in (ROOT / "tests/entry-points.txt").read_text().splitlines()[1:]]
 # What a known client gets without any permission.
-FREE = ("/grpc.", "/livez", "/readyz", "/openapi.json", "/v1/status", "/kapu.v1.ClusterService/Status")
+FREE = ("/grpc.", "/livez", "/readyz", "/metrics", "/openapi.json", "/v1/status", "/kapu.v1.ClusterService/Status")
 HOLD = {"resource": "a", "owner": "x"}
 KAHUNA = ("POST", {"resource": "a", "owner": "eA==", "expiresMs": 1})
 HTTP = {

@@ -9,7 +9,7 @@ use super::source::{Source, lines_with, names_below};
 const LAYERS: [&[&str]; 10] = [
     &["types", "env", "clock"],
     &["limits", "error", "config", "machine", "hlc"],
-    &["raft", "lock", "map", "audit", "security"],
+    &["raft", "lock", "map", "audit", "security", "metrics", "trace"],
     &["wire", "storage", "status", "admin", "events", "server", "discovery"],
     &["network", "client"],
     &["partition"],

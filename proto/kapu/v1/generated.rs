@@ -369,6 +369,9 @@ pub struct PipelineRequest {
     /// Only between nodes: the identity of the client whose command is forwarded. The port for clients replaces it.
     #[prost(string, tag = "16")]
     pub identity: ::prost::alloc::string::String,
+    /// The trace of this request, as in W3C Trace Context. Other calls have it in their metadata.
+    #[prost(string, tag = "17")]
+    pub traceparent: ::prost::alloc::string::String,
     #[prost(
         oneof = "pipeline_request::Operation",
         tags = "2, 3, 4, 5, 8, 9, 10, 11, 12, 14, 15"
@@ -3830,7 +3833,8 @@ pub struct Batch {
     #[prost(bool, tag = "4")]
     pub keeps_events: bool,
 }
-/// A change of the lock table.
+/// A change of the lock table. From feature level 2 on, a trace may stand before it: a zero byte, the trace id (16
+/// bytes) and the span id (8 bytes).
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Command {
     #[prost(enumeration = "CommandKind", tag = "1")]

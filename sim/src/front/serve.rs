@@ -8,6 +8,7 @@ use kapu::env::Spawn;
 use kapu::error::RequestError;
 use kapu::lock::Outcome;
 use kapu::service::{Forwarder, LockHandle};
+use kapu::trace::{self, Trace};
 use kapu::types::ClusterId;
 use kapu::wire::{decode_request, encode_reply, encode_status, pb, timeout_of};
 use prost::Message;
@@ -78,7 +79,14 @@ fn submit((forwarder, spawn): (&Forwarder, &dyn Spawn), port: &Port, from: Socke
             };
             spawn.spawn("forwarded request", Box::pin(forwarded));
         }
-        Ok(request) => handle.submit(request, timeout, Box::new(reply)),
+        Ok(request) => {
+            // Older nodes cannot read a command with a trace.
+            let trace = frame_id.is_multiple_of(4).then_some(Trace {
+                id: [1; 16],
+                span: [2; 8],
+            });
+            trace::call_in(trace, || handle.submit(request, timeout, Box::new(reply)));
+        }
         Err(error) => reply(Err(error)),
     }
 }

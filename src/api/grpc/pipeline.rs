@@ -23,6 +23,7 @@ use crate::clock::BoxFuture;
 use crate::error::{Overloaded, RequestError};
 use crate::limits;
 use crate::lock::Outcome;
+use crate::trace::{self, Trace};
 use crate::types::ClusterId;
 use crate::wire::{decode_request, encode_reply, pb, timeout_of};
 use pb::pipeline_request::Operation;
@@ -150,6 +151,7 @@ impl Pipeline {
             false => self.check_cluster(cluster),
         };
         let (kind, counted) = self.open.add(&request);
+        let trace = Trace::parse(&request.traceparent);
         let (id, checked) = decode_request(request);
         let answer = PendingReply {
             id,
@@ -159,15 +161,15 @@ impl Pipeline {
             Ok(request) if forward => {
                 let entrance = self.entrance.clone();
                 self.forwards.push(Box::pin(async move {
-                    match entrance.request(request, timeout).await {
+                    match trace::poll_in(trace, entrance.request(request, timeout)).await {
                         Ok(Answered { outcome, leader }) => answer.send(&Ok(outcome), leader),
                         Err(error) => answer.send(&Err(error), None),
                     }
                 }));
             }
             Ok(request) => {
-                let reply = Box::new(move |result| answer.send(&result, None));
-                self.entrance.submit(request, timeout, reply);
+                let reply = move |result| answer.send(&result, None);
+                trace::call_in(trace, || self.entrance.submit(request, timeout, reply));
             }
             Err(error) => answer.send(&Err(error), None),
         }

@@ -145,6 +145,7 @@ fn options() -> Options {
         open_probes: false,
         security_status: watch::channel(SecurityStatus::default()).1,
         reflection: true,
+        exporter: None,
         spawn: Arc::new(TokioSpawn),
         seed: 1,
     }

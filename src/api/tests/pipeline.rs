@@ -53,6 +53,7 @@ async fn a_wrong_request_fails_alone_and_the_pipeline_goes_on() {
                 cluster_id: 0,
                 forward: false,
                 identity: String::new(),
+                traceparent: String::new(),
             })
             .unwrap();
     }
@@ -146,6 +147,7 @@ async fn a_broken_stream_ends_although_a_request_waits_for_a_lock() {
             cluster_id: 0,
             forward: false,
             identity: String::new(),
+            traceparent: String::new(),
         })
         .unwrap();
     assert_eq!(line.replies.message().await.unwrap_err().code(), Code::OutOfRange);
@@ -180,6 +182,7 @@ async fn a_message_over_the_limit_ends_its_stream_only() {
             cluster_id: 0,
             forward: false,
             identity: String::new(),
+            traceparent: String::new(),
         })
         .unwrap();
     reply(Ok(Outcome::Unlocked));
@@ -204,6 +207,7 @@ async fn a_cluster_that_was_taken_without_the_map_is_checked_again() {
         cluster_id: 9,
         forward: false,
         identity: String::new(),
+        traceparent: String::new(),
         timeout_ms: 0,
         operation: Some(pb::pipeline_request::Operation::Get(get("a"))),
     };

@@ -23,6 +23,7 @@ use crate::clock::Clock;
 use crate::error::RequestError;
 use crate::lock::{Outcome, Request};
 use crate::security::channel::Channel;
+use crate::trace::{self, Trace};
 use crate::wire::{self, pb};
 
 /// The reply of the node, or a text if this client cannot decode it.
@@ -43,6 +44,7 @@ pub struct Queued {
     id: u64,
     options: CallOptions,
     request: Request,
+    trace: Option<Trace>,
     /// The timeout of the call.
     deadline: Duration,
 }
@@ -139,6 +141,7 @@ impl Pipeline {
             id: call.id,
             options,
             request,
+            trace: trace::current(),
             deadline,
         };
         place.send(queued);
@@ -208,6 +211,7 @@ impl Stream for Outgoing {
                 return Poll::Ready(Some(pb::PipelineRequest {
                     cluster_id: next.options.cluster.0,
                     forward: next.options.forward,
+                    traceparent: next.trace.map(|trace| trace.to_string()).unwrap_or_default(),
                     ..request
                 }));
             }
@@ -303,6 +307,7 @@ mod tests {
         Queued {
             id: call.id,
             options: CallOptions::default(),
+            trace: None,
             request: Request::Query(Query::Get { resource }),
             deadline: Duration::MAX,
         }

@@ -65,6 +65,7 @@ impl Table {
                 slot,
             };
             self.grant(resource, hold);
+            self.counts.hand_overs += 1;
             self.answers.push((waiter.request.ticket, locked));
         }
     }

@@ -2,20 +2,26 @@
 
 use super::{AppliedEntry, Core};
 use crate::hlc::Hlc;
-use crate::machine::{Outbox, Ticket};
-use crate::partition::log_clock::Passed;
+use crate::machine::{Applier, Outbox, Ticket};
+use crate::partition::log_clock::{Now, Passed};
 use crate::partition::observer::Applied;
 use crate::raft::{Entry, Position, is_membership};
 use crate::wire::batch::{self, Batch};
 
 impl Core {
     /// Applies the next entry, and returns its hybrid time, if it has one.
-    pub(super) fn apply(&mut self, entry: &Entry, entries: &mut Vec<AppliedEntry>) -> Result<Option<Hlc>, String> {
+    pub(super) fn apply(
+        &mut self,
+        entry: &Entry,
+        now: Now,
+        entries: &mut Vec<AppliedEntry>,
+    ) -> Result<Option<Hlc>, String> {
         assert_eq!(
             entry.index,
             self.applied.index.next(),
             "entries are applied in order, each once"
         );
+        let applier = self.applier(entry, now);
         let callers = self.pending.take_entry(entry.index);
         self.applied = Position {
             term: entry.term,
@@ -58,6 +64,7 @@ impl Core {
         if let Some(reason) = out.take_unreadable() {
             return Err(format!("partition {}: {reason}", self.partition));
         }
+        self.machine.applied(applier);
         if batch.keeps_events {
             self.watches.add(self.applied, batch.hlc, out.take_events());
         } else {
@@ -65,6 +72,16 @@ impl Core {
         }
         self.pending.answer(entry.index, callers, out);
         Ok(batch.hlc)
+    }
+
+    fn applier(&self, entry: &Entry, now: Now) -> Applier {
+        match self.pending.proposed_at(entry.index) {
+            Some(at) => Applier::Leader {
+                commit_time: now.monotonic.saturating_sub(at),
+            },
+            None if entry.index <= self.recovered => Applier::Restarted,
+            None => Applier::Follower,
+        }
     }
 
     /// The event data of an entry that is being applied.

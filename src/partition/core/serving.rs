@@ -104,7 +104,7 @@ impl Core {
         let hlc = clock.stamp_hybrid(now.hybrid);
         let payload = batch::encode_batch(stamped, hlc, self.watches.marks_entries(now.monotonic), commands);
         match self.raft.propose(vec![payload]) {
-            Ok(index) => self.pending.add_entry(index, callers, growth),
+            Ok(index) => self.pending.add_entry(index, now.monotonic, callers, growth),
             Err(error) => {
                 self.pending.refuse_last(callers.len());
                 let refusal = self.refusal(error);

@@ -1,0 +1,44 @@
+//! The numbers that a table provides for metrics. They are not part of its state.
+
+use super::Table;
+use crate::lock::EventKind;
+
+/// What has happened in a table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// New holds.
+    pub grants: u64,
+    /// Those of them that went to waiters.
+    pub hand_overs: u64,
+    /// Holds that ended with their leases.
+    pub expiries: u64,
+    /// Holds that were ended by force.
+    pub forced_releases: u64,
+}
+
+impl Counts {
+    pub(super) fn add(&mut self, kind: EventKind) {
+        self.grants += u64::from(kind == EventKind::Granted);
+        self.expiries += u64::from(kind == EventKind::Expired);
+        self.forced_releases += u64::from(kind == EventKind::Forced);
+    }
+}
+
+impl Table {
+    /// Returns the counts since the last call.
+    pub fn take_counts(&mut self) -> Counts {
+        std::mem::take(&mut self.counts)
+    }
+
+    /// The number of holds.
+    #[must_use]
+    pub const fn held(&self) -> usize {
+        self.holds.count()
+    }
+
+    /// The number of waiters for all locks.
+    #[must_use]
+    pub fn queued(&self) -> usize {
+        self.waiters.count()
+    }
+}

@@ -1,0 +1,42 @@
+//! What the metrics of a node need in addition to its status.
+
+use std::sync::Arc;
+
+use crate::map::Health;
+use crate::metrics::Metrics;
+use crate::node::NodeHandle;
+use crate::partition::Mailbox;
+use crate::types::NodeId;
+
+impl NodeHandle {
+    /// What the node has counted, unless that is disabled.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn metrics(&self) -> Option<Arc<Metrics>> {
+        self.0.metrics.clone()
+    }
+
+    /// Whether a member sends heartbeats, and its disk works.
+    #[must_use]
+    pub fn hears(&self, member: NodeId) -> bool {
+        self.0.directory.health(member) == Health::Live
+    }
+
+    /// The requests in progress in all partitions, without those that wait for a later entry.
+    #[must_use]
+    pub fn queued_requests(&self) -> usize {
+        self.0.mailboxes.all().iter().map(Mailbox::requests).sum()
+    }
+
+    /// The messages of peers that wait for their partitions.
+    #[must_use]
+    pub fn queued_messages(&self) -> usize {
+        self.0.mailboxes.all().iter().map(Mailbox::messages).sum()
+    }
+
+    /// The size of the messages that wait to be sent to `peer`.
+    #[must_use]
+    pub fn queued_bytes(&self, peer: NodeId) -> usize {
+        self.0.roster.peers().queued_bytes(peer)
+    }
+}
