@@ -19,9 +19,10 @@ fn deadline() -> Duration {
     })
 }
 
-/// The command `kapu`, without environment variables of the user.
+/// The command `kapu`, without environment variables of the user. `KAPU_BINARY` selects another build.
 pub fn kapu() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kapu"));
+    let mut command =
+        Command::new(std::env::var_os("KAPU_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_kapu").into()));
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("KAPU_") {
             command.env_remove(name);

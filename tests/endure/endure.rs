@@ -21,12 +21,14 @@ mod process;
 #[expect(dead_code, reason = "the tests use more of it")]
 mod requests;
 
+mod backup;
 mod cycles;
 mod locks;
 mod measure;
 mod members;
 mod placement;
 mod stopped;
+mod upgrade;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -37,7 +39,7 @@ use kapu::cli::signals::Signals;
 /// Command-line arguments.
 #[derive(Debug, Parser)]
 struct Args {
-    /// The parts, in order: members, nine, large, locks, cycles, stopped
+    /// The parts, in order: members, nine, large, locks, cycles, stopped, backup, upgrade
     #[arg(required = true)]
     parts: Vec<String>,
     #[arg(long, default_value_t = 64)]
@@ -52,6 +54,9 @@ struct Args {
     cycles: u64,
     #[arg(long, default_value_t = 60)]
     stop: u64,
+    /// The earlier binary, for the part `upgrade`
+    #[arg(long)]
+    old: Option<std::path::PathBuf>,
     /// `cargo bench` passes this flag.
     #[arg(long, hide = true)]
     bench: bool,
@@ -87,7 +92,9 @@ async fn run(args: &Args) {
             "locks" => locks::run(args).await,
             "cycles" => cycles::run(args).await,
             "stopped" => stopped::run(args).await,
-            other => panic!("{other:?} is no part; give members, nine, large, locks, cycles or stopped"),
+            "backup" => backup::run(args).await,
+            "upgrade" => upgrade::run(args).await,
+            other => panic!("{other:?} is no part; see --help"),
         }
     }
 }

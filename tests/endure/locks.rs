@@ -27,7 +27,7 @@ const LEASE: Duration = Duration::from_millis(kapu::limits::TTL_MS_MAX);
 /// A short timeout for operations that are retried.
 const ATTEMPT: Duration = Duration::from_millis(500);
 /// Workers keep no locks.
-const NEVER: u64 = u64::MAX;
+pub const NEVER: u64 = u64::MAX;
 
 pub async fn run(args: &Args) {
     let mut phases = Phases::of("locks");
@@ -56,7 +56,7 @@ fn held(number: u64) -> Resource {
 }
 
 /// Takes `locks` locks. Returns some of them with their tokens.
-async fn take(client: &Client, locks: u64) -> Vec<(u64, FencingToken)> {
+pub async fn take(client: &Client, locks: u64) -> Vec<(u64, FencingToken)> {
     let next = Arc::new(AtomicU64::new(0));
     let mut takers = JoinSet::new();
     for _ in 0..TAKERS {
@@ -80,7 +80,7 @@ async fn take(client: &Client, locks: u64) -> Vec<(u64, FencingToken)> {
 }
 
 /// Checks that these locks are still held with their tokens.
-async fn check(client: &Client, taken: &[(u64, FencingToken)], phases: &Phases) {
+pub async fn check(client: &Client, taken: &[(u64, FencingToken)], phases: &Phases) {
     for (number, token) in taken {
         let found = client.request(try_lock(&held(*number), &owner("endure"), LEASE)).await;
         assert!(
