@@ -1,7 +1,7 @@
 //! The open copies of partitions, which backups read.
 //!
-//! A copy is a snapshot of the saved rows, so the partition goes on meanwhile. It keeps disk space in use, and is closed
-//! when its reader has the last part or has gone.
+//! A copy is a snapshot of the saved rows, so the partition goes on meanwhile. It keeps disk space in use, and is
+//! closed when its reader has the last part or has gone.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};

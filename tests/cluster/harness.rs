@@ -151,7 +151,7 @@ impl Cluster {
         self.nodes.truncate(1);
         self.partitions = partitions;
         self.introduce_all();
-        let mut restore = self.at(&["restore", "--pause", "0s", "--partitions", &partitions.to_string()]);
+        let mut restore = self.at(&["restore", "--pause", "1ms", "--partitions", &partitions.to_string()]);
         let output = run(restore.arg(file).arg("--data-dir").arg(self.data_dir(NodeId(1)))).await;
         assert!(output.status.success(), "{}", stderr(&output));
     }

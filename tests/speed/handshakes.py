@@ -65,4 +65,4 @@ with subprocess.Popen(["kapu", "bench", "--workers", "1", "--seconds", "6"]):
         client.send()
     served = sum(client.receive(client.tls.read).startswith(b"HTTP/1.1 200") for client in clients)
     print(f"{served} clients served after {time.monotonic() - start:.2f} s")
-print(f"elections: {partition()['term'] - before['term']}")
+print("partition 0 has had", "no election" if partition()["term"] == before["term"] else "an election")
