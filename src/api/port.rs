@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 
 use axum::response::IntoResponse as _;
 use futures_util::future::{Either, Ready, ready};
+use http::header::{HeaderValue, WWW_AUTHENTICATE};
 use http::{Request, Response};
 use tokio::sync::{Semaphore, watch};
 use tonic::body::Body;
@@ -131,7 +132,15 @@ impl Port {
         self.refusals.warn(format_args!("a client is refused: {denied}"));
         match grpc::is_call(request.headers()) {
             true => grpc::status_of_denied(&denied).into_http(),
-            false => rest::Problem::from(denied).into_response().map(Body::new),
+            false => {
+                let mut response = rest::Problem::from(denied).into_response();
+                // A browser then asks its user for the token. It must not send that without TLS.
+                if ConnectionState::of(request.extensions()).has_tls() {
+                    let challenge = HeaderValue::from_static("Basic realm=\"kapu\"");
+                    response.headers_mut().append(WWW_AUTHENTICATE, challenge);
+                }
+                response.map(Body::new)
+            }
         }
     }
 }

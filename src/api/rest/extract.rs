@@ -1,15 +1,19 @@
 //! Reads bodies and query strings within their limits, and reports each mistake as a [`Problem`].
 
+use std::net::IpAddr;
+
 use axum::body::{Body, to_bytes};
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, ORIGIN};
+use http::header::{CONTENT_TYPE, HOST, ORIGIN};
 use http::request::Parts;
+use http::uri::Authority;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::problem::{Kind, Problem};
+use crate::api::Entrance;
 use crate::clock::{Clock, SystemClock};
 use crate::limits::{BODY_BYTES_MAX, BODY_TIME_MAX};
 
@@ -31,13 +35,16 @@ impl<T: Serialize> IntoResponse for Json<T> {
     }
 }
 
-/// The body of a call that changes something. Browsers are refused: otherwise any web page could free the locks of a
-/// cluster that the machine of its visitor reaches.
+/// The body of a call that changes something. Pages of other sites are refused: otherwise any web page could free the
+/// locks of a cluster that the machine of its visitor reaches.
 pub async fn read(request: Request) -> Result<Bytes, Problem> {
-    if request.headers().contains_key(ORIGIN) {
+    if let Some(origin) = request.headers().get(ORIGIN)
+        && own_origin(&request).is_none_or(|own| *origin != own)
+    {
         return Err(Problem::new(
             Kind::Forbidden,
-            "web pages may not change locks; send the call without the header Origin",
+            "only the web page of this node may make changes, and without TLS only at an IP address or at localhost; \
+             open it there, or send the call without the header Origin",
         ));
     }
     let detail = tokio::select! {
@@ -49,6 +56,16 @@ pub async fn read(request: Request) -> Result<Bytes, Problem> {
         () = SystemClock.sleep(BODY_TIME_MAX) => format!("the body has not arrived within {BODY_TIME_MAX:?}"),
     };
     Err(Problem::new(Kind::InvalidInput, detail))
+}
+
+/// The origin of the web page of this node. Without TLS, a host name proves nothing: another site can point its own
+/// name to this node (DNS rebinding).
+fn own_origin(request: &Request) -> Option<String> {
+    let from_header = || Authority::try_from(request.headers().get(HOST)?.as_bytes()).ok();
+    let authority = request.uri().authority().cloned().or_else(from_header)?;
+    let origin = request.extensions().get::<Entrance>()?.url_of(authority.as_str());
+    let host = authority.host().trim_matches(['[', ']']);
+    (origin.starts_with("https:") || host == "localhost" || host.parse::<IpAddr>().is_ok()).then_some(origin)
 }
 
 pub fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
