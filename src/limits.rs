@@ -270,6 +270,14 @@ pub const BODY_BYTES_MAX: usize = 6 * REQUEST_BYTES_MAX;
 pub const BODY_TIME_MAX: Duration = Duration::from_secs(10);
 /// The maximum number of items in one page of a list over REST.
 pub const PAGE_ITEMS_MAX: usize = 1000;
+/// The maximum number of held locks in one update of the web page.
+pub const WEB_ROWS_MAX: usize = 50;
+/// The maximum number of locks with waiters in one update of the web page. Each takes one query.
+pub const WEB_BLOCKED_MAX: usize = 256;
+/// The maximum number of parts that one update of the web page reads from each list of a partition.
+pub const WEB_LIST_PARTS_MAX: usize = 8;
+/// The maximum number of partitions or locks that one update of the web page reads at a time.
+pub const WEB_REQUESTS_MAX: usize = 64;
 /// The maximum number of leases, or of keys of a lease, in a reply to a client of etcd. Above it, the call fails.
 pub const ETCD_LIST_ITEMS_MAX: usize = 64 * 1024;
 

@@ -21,6 +21,7 @@ use crate::clock::{BoxFuture, SystemClock};
 use crate::config::CLIENT_ADDRESS_DEFAULT;
 use crate::error::{AdminError, CallError, Denied, NotLeader, RequestError};
 use crate::lock::{Command, ForcedRelease, HoldId, Outcome, Request};
+use crate::security::Access;
 use crate::service::OutcomeCallback;
 use crate::status::NodeStatus;
 use crate::trace;
@@ -128,6 +129,19 @@ impl Entrance {
     /// The URL of the node with this client address.
     pub fn url_of(&self, address: &str) -> String {
         format!("{}://{address}", if self.port.has_tls() { "https" } else { "http" })
+    }
+
+    /// The number of partitions with locks.
+    pub fn partitions(&self) -> u32 {
+        self.port.partitions
+    }
+
+    /// The permissions of the sender, for display.
+    pub fn access(&self) -> Result<Arc<Access>, Denied> {
+        match &*self.principal {
+            Principal::Client(client) => client.access(),
+            other => Ok(Arc::new(Access::unlimited(other.identity()))),
+        }
     }
 
     /// Checks the permission `use` ahead of the requests for a lock.

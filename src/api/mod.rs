@@ -23,6 +23,7 @@ mod health;
 mod kahuna;
 mod metrics;
 mod observation;
+mod page;
 mod port;
 mod principal;
 mod rest;
@@ -134,6 +135,7 @@ fn routes(options: &Options) -> Routes {
     let http = rest::router().merge(kahuna::router()).merge(health::router());
     let http = http
         .merge(metrics::router())
+        .merge(page::router())
         .method_not_allowed_fallback(rest::wrong_method)
         .fallback(unknown_path);
     let mut routes = Routes::from(axum::Router::new());

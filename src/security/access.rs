@@ -68,7 +68,7 @@ impl Access {
         self.prefixes_of(permission).next().is_some()
     }
 
-    fn prefixes_of(&self, permission: Permission) -> impl Iterator<Item = &String> {
+    pub(crate) fn prefixes_of(&self, permission: Permission) -> impl Iterator<Item = &String> {
         let including = self
             .prefixes
             .iter()

@@ -23,6 +23,9 @@ HTTP = {
     "/v1/keep-alive": [("POST", {"holds": [{"resource": "a", "fencing_token": 1}], "ttl_ms": 1})],
     "/v1/force-release": [("POST", {"resource": "a", "fencing_token": 1})],
     "/v1/locks": [("GET", {})],
+    "/page/lock": [("GET", {"resource": "a"})],
+    "/page/locks": [("GET", {})],
+    "/page/transfer-leader": [("POST", {"partition": 0, "to": 1})],
     "/v1/watch": [("GET", {})],
     "/v1/terraform/resource": [("LOCK", {"ID": "x"}), ("UNLOCK", {"ID": "x"})],
 } | {f"/v1/locks/{call}": [KAHUNA] for call in ("try-lock", "try-extend", "try-unlock", "get-info")}
@@ -78,6 +81,12 @@ def test_unknown_clients_get_nothing(secure, other):
         user.run(node, "get", "a", code=77)
 
 
+def test_a_browser_is_asked_for_a_token_only_with_tls(secure):
+    for scheme, challenge in [("https", 'Bearer, Basic realm="kapu"'), ("http", "Bearer")]:
+        reply = requests.get(f"{scheme}://{secure.addresses[0]}/", timeout=TIMEOUT, **User(secure.trusting()).options)
+        assert reply.headers["www-authenticate"] == challenge
+
+
 def test_invalid_certificates_of_nodes_get_no_connection(secure, other):
     node = secure.nodes[0]
     for name, valid in [("expired", "1s"), ("revoked", "1h")]:
@@ -123,7 +132,7 @@ def filled(kind, choice=None):
 def test_each_command_needs_a_permission(secure):
     node, user = secure.follower(), secure.with_certificate("nobody")
     for port, protocol, path in ENTRY_POINTS:
-        if port == "peers" or path.startswith(FREE):
+        if port == "peers" or path in ("/", "/page/cluster") or path.startswith(FREE):
             continue
         if protocol == "http":
             for method, fields in HTTP[path]:

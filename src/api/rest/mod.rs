@@ -27,9 +27,10 @@ use utoipa_axum::routes;
 use super::entrance::{Answered, CLUSTER_KEY, Entrance, LEADER_KEY};
 use crate::lock::{self, Outcome};
 use crate::service::TIMEOUT_DEFAULT;
-pub use extract::Json;
+pub use extract::{Json, Params};
 use problem::Kind;
 pub use problem::Problem;
+pub use queries::Holder;
 
 type Node = Extension<Entrance>;
 
@@ -72,7 +73,7 @@ pub fn router() -> Router {
         .route("/openapi.json", get(async move || Json(&*description).into_response()))
 }
 
-async fn check_cluster(Extension(entrance): Node, request: Request, next: Next) -> Result<Response, Problem> {
+pub async fn check_cluster(Extension(entrance): Node, request: Request, next: Next) -> Result<Response, Problem> {
     if let Some(value) = request.headers().get(CLUSTER_KEY) {
         let cluster = String::from_utf8_lossy(value.as_bytes()).parse();
         let invalid = |error| Problem::new(Kind::InvalidInput, format!("the header {CLUSTER_KEY}: {error}"));

@@ -10,7 +10,7 @@ use utoipa::openapi::{Content, OpenApi, Ref, ResponseBuilder};
 use super::Json;
 use super::queries::Holder;
 use crate::client::ClientError;
-use crate::error::{Denied, RequestError};
+use crate::error::{AdminError, Denied, RequestError};
 use crate::lock::Outcome;
 use crate::types::InvalidInput;
 
@@ -132,6 +132,18 @@ impl From<RequestError> for Problem {
             RequestError::OtherCluster(_) => Kind::OtherCluster,
             _ if error.is_definite() => Kind::Unavailable,
             _ => Kind::Unknown,
+        };
+        Self::new(kind, error)
+    }
+}
+
+impl From<AdminError> for Problem {
+    fn from(error: AdminError) -> Self {
+        let kind = match error {
+            AdminError::Denied(denied) => return denied.into(),
+            AdminError::Unknown(_) => Kind::Unknown,
+            _ if error.is_retryable() => Kind::Unavailable,
+            _ => Kind::InvalidInput,
         };
         Self::new(kind, error)
     }
