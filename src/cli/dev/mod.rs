@@ -208,14 +208,16 @@ async fn work(args: &DevArgs, binary: &Path, nodes: &mut Nodes, signals: &mut Si
     Ok(attend(child, nodes, signals).await)
 }
 
-/// The table of nodes, and the command that sets the variables of clients in another terminal.
+/// The table of nodes, the web page, and the command that sets the variables of clients in another terminal.
 fn describe(nodes: &Nodes) -> String {
     let mut rows = vec![["NODE", "PID", "ADDRESS", "LOG"].map(String::from).to_vec()];
     rows.extend(nodes.rows());
     let tls = nodes.tls_dir().map(|folder| format!(" KAPU_TLS_DIR={folder:?}"));
     format!(
-        "{}export KAPU_ENDPOINTS={} KAPU_CLUSTER={}{}\n",
+        "{}web page: {}://{}/\nexport KAPU_ENDPOINTS={} KAPU_CLUSTER={}{}\n",
         table(&rows),
+        if tls.is_some() { "https" } else { "http" },
+        nodes.endpoints()[0],
         nodes.endpoints().join(","),
         nodes.cluster,
         tls.unwrap_or_default()
