@@ -41,7 +41,7 @@ struct Node {
     id: u64,
     address: String,
     zone: String,
-    /// One of up, draining, leaving and unreachable.
+    /// One of up, draining, drained, leaving and unreachable.
     state: &'static str,
     /// Requests per second in the partitions that it leads.
     load: u64,
@@ -108,6 +108,7 @@ fn node(info: &NodeInfo, all: &[&NodeStatus]) -> Node {
         state: match status {
             None => "unreachable",
             Some(_) if info.is_leaving => "leaving",
+            Some(_) if info.is_draining && info.replicas == 0 && info.moves == 0 => "drained",
             Some(_) if info.is_draining => "draining",
             Some(_) => "up",
         },

@@ -66,7 +66,7 @@ function heldView(locks) {
     heading(blocked.size ? "Other held locks" : "Held locks", rows.length > 1 && "by name"),
     locks.all.has_more_held && note(limit, locks.found?.has_more_held && " More locks match."),
     table("table.locks.cards", LOCK_LABELS, rows.map((row) => lockCells(row, locks.readAt))) ||
-      emptyNote(locks, blocked.size ? "None." : "No lock is held."),
+      emptyNote(locks, blocked.size ? "All loaded locks are blocked." : "No lock is held."),
     more,
     locks.search && !rows.length && !blocked.size && note("Open the lock with this name:", lockLink(locks.search)),
   ];
