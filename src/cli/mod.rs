@@ -24,6 +24,7 @@ pub mod ops;
 #[cfg(feature = "otlp")]
 mod otlp;
 pub mod output;
+pub mod print;
 pub mod recover;
 pub mod restore;
 pub mod seams;
@@ -171,7 +172,7 @@ A flag overrides its KAPU_* variable, which overrides --config, which overrides 
     #[command(
         after_help = "Example, when two of three nodes are permanently lost, on the machine of the third:
   systemctl stop kapu
-  kapu recover --data-dir /var/lib/kapu
+  sudo -u kapu kapu recover --data-dir /var/lib/kapu
   systemctl start kapu
 
 Changes that only the lost nodes had stored are lost: some of the last grants and releases.
@@ -278,6 +279,13 @@ token protects the resource. So stop the owner first, if you can.")]
         /// A new file for the token
         file: PathBuf,
     },
+    /// Print a file for another tool, such as systemd or Kubernetes
+    #[command(after_help = "Example:
+  kapu print kubernetes >kapu.yaml")]
+    Print {
+        /// The file to print
+        file: print::File,
+    },
     /// Measure the throughput and latency of a cluster
     #[command(after_help = "Examples:
   kapu bench --workers 64 --seconds 10
@@ -324,6 +332,7 @@ fn run(cli: Cli) -> Result<Exit, Failure> {
         Command::Serve(args) => serve::run(*args, global),
         Command::Certs(command) => certs::run(command, global.tls_node_name.as_deref().unwrap_or(NODE_NAME_DEFAULT)),
         Command::Token { file } => certs::token(&file),
+        Command::Print { file } => print::run(file),
         Command::Recover(args) => block_on(recover::run(args, global.credentials()?)),
         Command::Backup(args) => with_client(&global, async |client| backup::run(args, &client, global.output).await),
         Command::Restore(args) => block_on(restore::run(args, global.credentials()?)),
