@@ -418,7 +418,13 @@ mod tests {
     #[should_panic(expected = "never given twice")]
     fn a_second_hold_of_a_token_is_refused() {
         let mut holds = Holds::default();
-        holds.insert(resource("a"), hold(1, 10));
-        holds.insert(resource("b"), hold(1, 10));
+        holds.insert(resource("a"), shared(1, 10, 2));
+        holds.insert(
+            resource("a"),
+            Hold {
+                slot: 1,
+                ..shared(1, 10, 2)
+            },
+        );
     }
 }

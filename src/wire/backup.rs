@@ -227,10 +227,9 @@ mod tests {
         };
         let parts = vec![part(Some(cursor)), part(None), BackupPart::default()];
         let mut encoder = BackupEncoder::default();
-        let mut records = vec![encoder.header(BackupHeader {
-            partitions: 2,
-            ..BackupHeader::default()
-        })];
+        let mut header = BackupHeader::default();
+        (header.partitions, header.status.node_id) = (2, NodeId(1));
+        let mut records = vec![encoder.header(header)];
         records.extend(parts.iter().map(|part| encoder.part(part.clone())));
         let file = records.concat();
         assert_eq!(decode(&file), Ok(parts));
