@@ -1,6 +1,8 @@
 //! `kapu print`: files for other tools that match this version.
 //!
-//! The files have no options: an operator keeps a copy and edits it. `ci/package` validates each with its tool.
+//! The files have no options: an operator keeps a copy and edits it. `ci/package` and `ci/monitoring` validate them.
+
+mod grafana;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::print;
@@ -14,6 +16,10 @@ pub enum File {
     Compose,
     /// Three nodes on three machines, for Kubernetes
     Kubernetes,
+    /// A dashboard for Grafana
+    Grafana,
+    /// Alert rules for Prometheus
+    Alerts,
 }
 
 impl File {
@@ -22,6 +28,8 @@ impl File {
             Self::Systemd => include_str!("kapu.service"),
             Self::Compose => include_str!("compose.yaml"),
             Self::Kubernetes => include_str!("kubernetes.yaml"),
+            Self::Alerts => include_str!("alerts.yaml"),
+            Self::Grafana => return grafana::dashboard(),
         };
         template.replace("@VERSION@", env!("CARGO_PKG_VERSION"))
     }

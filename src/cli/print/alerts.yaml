@@ -1,0 +1,139 @@
+# Alert rules for Prometheus, for kapu @VERSION@. Give each cluster its own `job`.
+groups:
+  - name: kapu
+    rules:
+      - alert: KapuClusterDown
+        expr: max by (job) (max_over_time(kapu_ready[1d])) unless on (job) kapu_ready
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of {{ $labels.job }} replies to Prometheus."
+          description: "Run `kapu status`. If the nodes run, check the certificate or the token of Prometheus."
+
+      - alert: KapuNoLeader
+        expr: min by (job) (kapu_leaderless_partitions) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.job }} have no leader. Their locks cannot be taken or renewed."
+          description: "`kapu status` names the nodes to start. Use `kapu recover` only if their disks are lost."
+
+      - alert: KapuNodeDown
+        expr: max by (job, peer) (kapu_peer_up) == 0 unless on (job, peer) kapu_peer_draining == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.peer }} of {{ $labels.job }} is down or cut off, or its disk hangs."
+          description: "Read its log, and start it with its data directory. After exit code 78, replace it."
+
+      - alert: KapuNodeNotScraped
+        expr: up == 0 and on (job) kapu_ready
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus cannot read {{ $labels.instance }}, so alerts about that node are missing."
+          description: "Start the node, or correct the target. Remove the targets of removed nodes."
+
+      - alert: KapuTooFewReplicas
+        expr: min by (job) (kapu_degraded_partitions) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.job }} have fewer live replicas than they should."
+          description: "Start the missing nodes, or add nodes with `kapu serve --join`. For a single node on purpose, set --replication 1."
+
+      - alert: KapuNodeLags
+        expr: sum by (job, peer) (kapu_peer_lag_entries and kapu_peer_up == 1) > 10000
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.peer }} of {{ $labels.job }} lacks {{ $value }} entries."
+          description: "Check its disk and its network. A new node may need minutes for a large state."
+
+      - alert: KapuLeadersChangeOften
+        expr: sum by (job) (increase(kapu_leader_changes_total[5m])) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The leaders of {{ $labels.job }} have been changing for half an hour."
+          description: "Unless you upgrade or add nodes, look for restarts, slow disks and lost packets. A higher --election-timeout may help."
+
+      - alert: KapuRequestsFail
+        expr: sum by (job) (rate(kapu_requests_total{outcome=~"overloaded|unknown"}[5m])) > 0.01 * sum by (job) (rate(kapu_requests_total[5m]))
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "More than 1 % of the requests to {{ $labels.job }} fail."
+          description: "Look at the queues and the disk times in the dashboard. Lower the load, or add nodes."
+
+      - alert: KapuLimitReached
+        expr: sum by (job, instance) (increase(kapu_requests_total{outcome="full"}[5m])) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses requests because a limit is reached."
+          description: "The error of the client names the setting. `kapu list` and `kapu list --waiting` show what takes the room."
+
+      - alert: KapuSlowDisk
+        expr: histogram_quantile(0.99, rate(kapu_log_write_duration_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Writes of {{ $labels.instance }} take up to {{ $value | humanizeDuration }}."
+          description: "Each grant waits for such a write. Look for other programs on this disk, or use a faster one."
+
+      - alert: KapuDiskAlmostFull
+        expr: kapu_disk_free_bytes < 2 ^ 30
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk space left."
+          description: "A node with a full disk ends. Free space, but delete nothing in the data directory."
+
+      - alert: KapuLockMemoryAlmostFull
+        expr: kapu_state_bytes / kapu_state_max_bytes > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Locks take {{ $value | humanizePercentage }} of their memory on {{ $labels.instance }}."
+          description: "At the limit, no new locks are granted. Look for leaked locks with `kapu list`, or raise --state-bytes-max."
+
+      - alert: KapuManyConnections
+        expr: process_open_fds > 0.8 * clamp_max(process_max_fds, 65536) and on (job, instance) kapu_ready
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} open connections and files, which is near its limit."
+          description: "Look for a program that creates a new client for each lock. Raise LimitNOFILE if it is below 65536."
+
+      - alert: KapuCertificateEndsSoon
+        expr: kapu_certificate_expiry_timestamp_seconds - time() < 3 * 86400 and kapu_security_warning == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}."
+          description: "Then the node loses all connections. Replace its files, see `kapu certs --help`. It needs no restart."
+
+      - alert: KapuSecurityFiles
+        expr: kapu_security_warning == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has refused a new file, or its certificate is due for renewal."
+          description: "`kapu status` and the log of the node give the reason."
+
+      - alert: KapuClocksDiffer
+        expr: max by (job, peer) (kapu_peer_clock_ahead) == 1
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: "The clock of node {{ $labels.peer }} of {{ $labels.job }} is ahead of another one."
+          description: "Leases are not affected, but the times in logs are. Check the time service on all nodes."
+
+      - alert: KapuUpgradeUnfinished
+        expr: max by (job) (kapu_supported_feature_level) > max by (job) (kapu_feature_level)
+        for: 1d
+        labels: {severity: info}
+        annotations:
+          summary: "Some nodes of {{ $labels.job }} still have an older version."
+          description: "`kapu status` names them. Upgrade or remove them."
