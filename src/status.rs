@@ -95,6 +95,14 @@ pub struct NodeInfo {
     pub level: FeatureLevel,
 }
 
+impl NodeInfo {
+    /// Whether it has given all replicas with keys away.
+    #[must_use]
+    pub const fn is_drained(&self) -> bool {
+        self.is_draining && self.replicas == 0 && self.moves == 0
+    }
+}
+
 /// The status of one partition on a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PartitionStatus {

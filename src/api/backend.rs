@@ -30,6 +30,10 @@ pub trait Backend: Send + Sync + 'static {
     fn leader_address(&self, _partition: PartitionId) -> Option<String> {
         None
     }
+    /// The recent requests per second in each partition.
+    fn loads(&self) -> Vec<u64> {
+        Vec::new()
+    }
     /// Checks that the node accepts requests for this cluster.
     fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError>;
     /// The cluster of the node. Until it is known, the node accepts requests for any cluster.
@@ -81,6 +85,10 @@ impl Backend for LockHandle {
 }
 
 impl Backend for Forwarder {
+    fn loads(&self) -> Vec<u64> {
+        self.own().node().loads()
+    }
+
     fn submit(&self, request: Request, timeout: Duration, reply: OutcomeCallback) {
         self.own().submit(request, timeout, reply);
     }

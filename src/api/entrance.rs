@@ -114,6 +114,10 @@ impl Entrance {
         self.port.options.exporter.as_deref()
     }
 
+    pub fn loads(&self) -> Vec<u64> {
+        self.port.backend.loads()
+    }
+
     pub fn brief_status(&self) -> NodeStatus {
         self.port.backend.brief_status()
     }

@@ -49,7 +49,7 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
         .for_each(note);
     let is_drained = |row: &NodeRow| {
         view.members()
-            .any(|info| Some(info.node.0) == row.node && info.is_draining && info.replicas + info.moves == 0)
+            .any(|info| Some(info.node.0) == row.node && info.is_drained())
     };
     let missing = page
         .nodes

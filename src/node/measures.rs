@@ -22,6 +22,13 @@ impl NodeHandle {
         self.0.directory.health(member) == Health::Live
     }
 
+    /// The recent requests per second in each partition, as the leaders report them.
+    #[must_use]
+    pub fn loads(&self) -> Vec<u64> {
+        let reports = self.0.directory.reports().into_iter();
+        reports.map(|report| report.map_or(0, |report| report.load)).collect()
+    }
+
     /// The requests in progress in all partitions, without those that wait for a later entry.
     #[must_use]
     pub fn queued_requests(&self) -> usize {

@@ -63,6 +63,7 @@ function partitionsView(cluster) {
   const row = (partition) => [
     partitionName(partition),
     partition.leader ? `node ${partition.leader}` : badge("bad", "no leader"),
+    `${number(partition.load)}/s`,
     element("div.followers", partition.followers.map(follower)),
     mayMove(partition) && button("Move…", () => askToMove(partition), { disabled: isStale() }),
   ];
@@ -72,7 +73,7 @@ function partitionsView(cluster) {
   const led = withLocks.filter((partition) => partition.leader);
   return [
     heading("Partitions", `${number(led.length)} of ${number(withLocks.length)} have a leader`),
-    table("table", ["Partition", "Leader", "Followers (lag)", ""], partitions.map(row)),
+    table("table", ["Partition", "Leader", "Load", "Followers (lag)", ""], partitions.map(row)),
     more,
   ];
 }

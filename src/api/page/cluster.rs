@@ -54,6 +54,8 @@ struct Partition {
     id: u32,
     is_system: bool,
     leader: Option<u64>,
+    /// Requests per second.
+    load: u64,
     followers: Vec<Follower>,
 }
 
@@ -75,8 +77,10 @@ pub async fn show(Extension(entrance): Extension<Entrance>) -> Result<Json<Clust
         _ => None,
     });
     let all: Vec<_> = others.chain([&own]).collect();
+    let loads = entrance.loads();
     let partitions = own.replicas().map(|replica| Partition {
         id: replica.partition.0,
+        load: loads.get(replica.partition.0 as usize).copied().unwrap_or_default(),
         is_system: replica.partition.0 == entrance.partitions(),
         ..at_leader(replica.partition, &all).unwrap_or_default()
     });
@@ -108,7 +112,7 @@ fn node(info: &NodeInfo, all: &[&NodeStatus]) -> Node {
         state: match status {
             None => "unreachable",
             Some(_) if info.is_leaving => "leaving",
-            Some(_) if info.is_draining && info.replicas == 0 && info.moves == 0 => "drained",
+            Some(_) if info.is_drained() => "drained",
             Some(_) if info.is_draining => "draining",
             Some(_) => "up",
         },
