@@ -256,13 +256,14 @@ impl Script {
         Ok(describe(&outcome.ok_or("a release never waits")?) + &self.later())
     }
 
-    /// `succeed FIRST PAUSE [skip=COUNT] [ends_pause=true]`: replaces a table whose last grants may be missing.
+    /// `succeed FIRST PAUSE [skip=COUNT] [ends_pause=true] [ends_sessions=true]`: replaces an incomplete table.
     fn succeed(&mut self, args: &mut ArgumentConsumer<'_>) -> Answer {
         let succession = Succession {
             first_token: FencingToken(positional(args)?.parse()?),
             tokens_skipped: args.lookup_parse("skip")?.unwrap_or_default(),
             pause_ms: positional(args)?.parse()?,
             ends_pause: args.lookup_parse("ends_pause")?.unwrap_or_default(),
+ends_sessions: args.lookup_parse("ends_sessions")?.unwrap_or_default(),
         };
         self.table.succeed(LogTime(self.now), &succession);
         Ok(self.later().trim_start().to_owned())

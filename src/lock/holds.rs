@@ -12,7 +12,7 @@ use super::by_session::BySession;
 use super::command::HoldId;
 use super::outcome::Outcome;
 use crate::limits;
-use crate::types::{AcquisitionId, FencingToken, Info, LogTime, Owner, Permits, Resource};
+use crate::types::{AcquisitionId, FencingToken, Info, LogTime, Owner, Permits, Resource, SESSION_PREFIX};
 
 /// The number of a hold among those of its lock.
 pub(super) type Slot = u32;
@@ -60,6 +60,11 @@ impl Hold {
     pub fn is_of(&self, owner: &Owner, acquisition: AcquisitionId) -> bool {
         let is_same = acquisition == self.acquisition || acquisition == AcquisitionId::default();
         !self.is_lost && self.owner == *owner && is_same
+    }
+
+    /// Whether this hold of `resource` is a session or belongs to one, and is not lost.
+    pub fn is_of_session(&self, resource: &Resource) -> bool {
+        !self.is_lost && (self.owner.session().is_some() || resource.as_str().starts_with(SESSION_PREFIX))
     }
 
     /// The hold after its owner has lost it. It keeps the lock closed for the rest of the lease, and for the delay.

@@ -3,15 +3,14 @@
 //! - A hold keeps its owner, its token, its age, and the time that its lease had left.
 //! - All partitions continue above the highest token of any old partition, because locks move between them.
 //! - Waiters are dropped. Their clients repeat the requests.
-//! - Sessions end, and their locks stay closed for the rest of the lease. A session may have taken more locks after the
-//!   backup. If its client could renew it, the client would go on using locks that the new cluster does not know.
+//! - Sessions end, as with [`Succession::ends_sessions`]. Their locks stay closed for the rest of the lease.
 
 use bytes::Bytes;
 
 use super::rows::{self, Saved};
 use super::{Succession, Table};
 use crate::machine::{RestoreError, Row};
-use crate::types::{FencingToken, LogTime, SESSION_PREFIX};
+use crate::types::{FencingToken, LogTime};
 
 /// Collects the rows of all new partitions.
 #[derive(Debug)]
@@ -62,7 +61,7 @@ impl Restoration {
                 let left_ms = now.until(hold.lease_end);
                 hold.since = LogTime(Self::START.0.saturating_sub(hold.since.until(now)));
                 hold.lease_end = Self::START.after(left_ms);
-                if !hold.is_lost && (hold.owner.session().is_some() || resource.as_str().starts_with(SESSION_PREFIX)) {
+                if hold.is_of_session(&resource) {
                     hold = hold.into_lost();
                     self.of_sessions += 1;
                 }
@@ -89,6 +88,7 @@ impl Restoration {
                 tokens_skipped: 0,
                 pause_ms,
                 ends_pause: false,
+ends_sessions: false,
             },
         );
         let counter = empty.take_changes();

@@ -18,4 +18,7 @@ pub struct Succession {
     pub pause_ms: u64,
     /// Whether the pause of an earlier succession ends. Otherwise the longer one counts.
     pub ends_pause: bool,
+    /// Whether all sessions are lost. A session may have locks that are missing here: if its client could renew it, the
+    /// client would go on using them.
+    pub ends_sessions: bool,
 }

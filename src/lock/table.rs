@@ -196,10 +196,13 @@ impl Table {
         self.counter_changed |= paused_until != self.paused_until;
         self.paused_until = paused_until;
         // A lock that is released during the pause must stay free.
-        while self.is_paused()
+        while (self.is_paused() || succession.ends_sessions)
             && let Some(turn) = self.waiters.any()
         {
             self.leave(turn);
+        }
+        if succession.ends_sessions {
+            self.lose_sessions();
         }
     }
 

@@ -253,6 +253,7 @@ impl StateMachine for LockMachine {
             tokens_skipped: 0,
             pause_ms: 0,
             ends_pause: false,
+ends_sessions: false,
         };
         let is_needed = self.table.last_token().0 + 1 < self.first_token.0;
         is_needed.then(|| lock::encode_succession(&succession))
@@ -266,6 +267,7 @@ impl StateMachine for LockMachine {
             tokens_skipped: steps * limits::TOKENS_SKIPPED,
             pause_ms: millis(recovery.pause),
             ends_pause: recovery.ends_pause,
+ends_sessions: true,
         }))
     }
 

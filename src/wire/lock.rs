@@ -23,6 +23,7 @@ const LOCK: u64 = pb::CommandKind::Lock as u64;
 const EXTEND: u64 = pb::CommandKind::Extend as u64;
 const UNLOCK: u64 = pb::CommandKind::Unlock as u64;
 const SUCCEED: u64 = pb::CommandKind::Succeed as u64;
+const RECOVER: u64 = pb::CommandKind::Recover as u64;
 const KEEP_ALIVE: u64 = pb::CommandKind::KeepAlive as u64;
 const FORCE_RELEASE: u64 = pb::CommandKind::ForceRelease as u64;
 const LEAVE: u64 = pb::CommandKind::Leave as u64;
@@ -40,8 +41,9 @@ pub enum Logged {
 /// Encodes a succession.
 #[must_use]
 pub fn encode_succession(succession: &Succession) -> Bytes {
+let kind = match succession.ends_sessions { true => pb::CommandKind::Recover, false => pb::CommandKind::Succeed };
     let command = pb::Command {
-        kind: pb::CommandKind::Succeed.into(),
+        kind: kind.into(),
         ttl_ms: succession.pause_ms,
         fencing_token: succession.first_token.0,
         tokens_skipped: succession.tokens_skipped,
@@ -209,7 +211,7 @@ pub fn may_affect(command: &[u8], name: &str, owner: &Owner) -> bool {
 /// [`DecodeError`] if the bytes are not a command, or if a name, an owner or a ttl is invalid.
 pub fn decode_logged(bytes: &[u8]) -> Result<Logged, DecodeError> {
     let parts = Parts::read(bytes)?;
-    if parts.kind != SUCCEED {
+    if ![SUCCEED, RECOVER].contains(&parts.kind) {
         return parts.into_command().map(Logged::Command);
     }
     Ok(Logged::Succession(Succession {
@@ -217,6 +219,7 @@ pub fn decode_logged(bytes: &[u8]) -> Result<Logged, DecodeError> {
         tokens_skipped: parts.tokens_skipped,
         pause_ms: parts.ttl_ms,
         ends_pause: parts.ends_pause,
+ends_sessions: parts.kind == RECOVER,
     }))
 }
 

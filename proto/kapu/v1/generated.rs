@@ -3909,6 +3909,8 @@ pub enum CommandKind {
     Leave = 8,
     /// Replaces the info of the hold with fencing_token.
     SetInfo = 9,
+    /// As SUCCEED, and all sessions are lost. Only `kapu recover` writes it. It needs feature level 2.
+    Recover = 10,
 }
 impl CommandKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -3927,6 +3929,7 @@ impl CommandKind {
             Self::KeepAlive => "COMMAND_KIND_KEEP_ALIVE",
             Self::Leave => "COMMAND_KIND_LEAVE",
             Self::SetInfo => "COMMAND_KIND_SET_INFO",
+            Self::Recover => "COMMAND_KIND_RECOVER",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3942,6 +3945,7 @@ impl CommandKind {
             "COMMAND_KIND_KEEP_ALIVE" => Some(Self::KeepAlive),
             "COMMAND_KIND_LEAVE" => Some(Self::Leave),
             "COMMAND_KIND_SET_INFO" => Some(Self::SetInfo),
+            "COMMAND_KIND_RECOVER" => Some(Self::Recover),
             _ => None,
         }
     }
