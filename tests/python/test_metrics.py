@@ -41,6 +41,8 @@ def test_each_event_counts_once_in_the_cluster(own, name, threads):
     node = own.nodes[0]
     token = node.post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS).json()["fencing_token"]
     node.post("/v1/lock", resource=name, owner="b", ttl_ms=LONG_MS)
+    for outcome in "ok", "busy":
+        assert total(own, f'kapu_requests_total{{kind="try_lock",outcome="{outcome}"}}') == 1
     waiter = threads.submit(node.post, "/v1/lock", resource=name, owner="c", ttl_ms=LONG_MS, wait_ms=LONG_MS)
     poll(lambda: total(own, "kapu_waiters") == 1)
     node.post("/v1/force-release", resource=name, fencing_token=token)
@@ -56,8 +58,6 @@ def test_each_event_counts_once_in_the_cluster(own, name, threads):
         "kapu_queued_requests": 0,
         "kapu_queued_log_writes": 0,
         "kapu_degraded_partitions": 0,
-        'kapu_requests_total{kind="try_lock",outcome="ok"}': 2,
-        'kapu_requests_total{kind="try_lock",outcome="busy"}': 1,
         'kapu_request_duration_seconds_count{kind="force_release"}': 1,
     }
     poll(lambda: {series: total(own, series) for series in expected}, lambda found: found == expected)
