@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::types::{ClusterId, Full, Index, LogTime, PartitionId};
+use crate::types::{ClusterId, FeatureLevel, Full, Index, LogTime, PartitionId};
 
 /// One row of the durable state: a key with its value, or without one if the row was deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -219,6 +219,8 @@ pub struct Recovery {
     pub pause: Duration,
     /// Whether the pause of an earlier recovery ends. Otherwise the longer one counts.
     pub ends_pause: bool,
+    /// The feature level of the cluster. The command must not need a higher one.
+    pub level: FeatureLevel,
 }
 
 /// Creates an empty state machine for a partition, which may then be filled with saved rows.

@@ -103,8 +103,10 @@ number! {
 impl FeatureLevel {
     /// The level that all versions support.
     pub const LOWEST: Self = Self(1);
-    /// Commands in the log may have a trace, and holds of different locks may have the same token.
+    /// Commands in the log may have a trace.
     pub const TRACES: Self = Self(2);
+    /// A recovery ends all sessions. After a restore, holds of different locks may have the same token.
+    pub const SUCCESSORS: Self = Self(2);
     /// The level that this version supports. A command that older versions do not know needs a new level, and enters
     /// the log only when the cluster has reached that.
     pub const CURRENT: Self = Self::TRACES;

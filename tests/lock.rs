@@ -263,7 +263,7 @@ impl Script {
             tokens_skipped: args.lookup_parse("skip")?.unwrap_or_default(),
             pause_ms: positional(args)?.parse()?,
             ends_pause: args.lookup_parse("ends_pause")?.unwrap_or_default(),
-ends_sessions: args.lookup_parse("ends_sessions")?.unwrap_or_default(),
+            ends_sessions: args.lookup_parse("ends_sessions")?.unwrap_or_default(),
         };
         self.table.succeed(LogTime(self.now), &succession);
         Ok(self.later().trim_start().to_owned())

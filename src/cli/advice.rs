@@ -51,7 +51,7 @@ pub fn upgrade(view: &ClusterView) -> Option<String> {
         .collect();
     (!older.is_empty()).then(|| {
         let older = list_nodes(older.iter().map(|info| &info.node));
-        format!("feature level {newest} waits for these nodes, which have an older version or --feature-level: {older}")
+        format!("these nodes lack feature level {newest}; upgrade them, or remove their --feature-level: {older}")
     })
 }
 

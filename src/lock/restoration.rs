@@ -88,7 +88,7 @@ impl Restoration {
                 tokens_skipped: 0,
                 pause_ms,
                 ends_pause: false,
-ends_sessions: false,
+                ends_sessions: false,
             },
         );
         let counter = empty.take_changes();

@@ -97,6 +97,12 @@ impl ClusterMap {
         self.revision > 0
     }
 
+    /// The level for new commands. A node may have returned with its old version just when the level rose.
+    #[must_use]
+    pub fn usable_level(&self) -> FeatureLevel {
+        self.level.min(self.lowest_level())
+    }
+
     /// The newest feature level that all nodes support.
     #[must_use]
     pub fn lowest_level(&self) -> FeatureLevel {

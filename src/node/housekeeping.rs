@@ -73,9 +73,9 @@ async fn check(node: &NodeHandle, is_new_leader: bool) -> Result<(), AdminError>
     for command in &commands {
         node.change_map(command).await?;
     }
-    let hears_all = || map.nodes.keys().all(|node| directory.health(*node) == Health::Live);
+    let all_live = || map.nodes.keys().all(|id| node.hears(*id));
     if commands.is_empty()
-        && (!is_new_leader || hears_all())
+        && (!is_new_leader || all_live())
         && let Some(command) = plan(&map, &directory.reports(), |node| directory.health(node))
     {
         node.change_map(&command).await?;
@@ -101,9 +101,11 @@ fn wanted(node: &NodeHandle, map: &ClusterMap) -> Vec<MapCommand> {
     let updates = news.map(|(id, node)| MapCommand::Update { id, node });
     let removals = map.leaving.iter().map(|(&id, &since)| MapCommand::Forget { id, since });
     let level = map.lowest_level();
+    // A node that is down may return with its old version. A forgotten node may still vote in the system partition.
+    let is_settled = map.nodes.keys().all(|id| node.hears(*id)) && node.0.roster.members().keys().eq(map.nodes.keys());
     updates
         .chain(removals)
-        .chain((level > map.level).then_some(MapCommand::Raise { level }))
+        .chain((level > map.level && is_settled).then_some(MapCommand::Raise { level }))
         .collect()
 }
 

@@ -106,15 +106,17 @@ pub async fn recover(
     let home = stored_home(env)?;
     check_voter(env, &home, machines).await?;
     let cluster = storage::begin_recovery(env)?;
-    let recovery = Recovery {
-        cluster,
-        pause,
-        ends_pause,
+    let prepare = async |opened: &Opened| {
+        let map = newest_map(opened, PartitionId::system(home.partitions))?;
+        let recovery = Recovery {
+            cluster,
+            pause,
+            ends_pause,
+            level: map.level,
+        };
+        prepare_all(opened, &home, machines, map, &recovery).await
     };
-    rewrite(env, &home, async |opened| {
-        prepare_all(opened, &home, machines, &recovery).await
-    })
-    .await?;
+    rewrite(env, &home, prepare).await?;
     storage::end_recovery(env, cluster)?;
     Ok(cluster)
 }
@@ -247,11 +249,11 @@ async fn prepare_all(
     opened: &Opened,
     home: &Home,
     machines: &NewMachine,
+    mut map: ClusterMap,
     recovery: &Recovery,
 ) -> Result<(), RecoverError> {
     let system = PartitionId::system(home.partitions);
     // The old placements are in force until the system partition has applied its new entries.
-    let mut map = newest_map(opened, system)?;
     map.apply(&MapCommand::Recover {
         id: home.node_id,
         cluster: recovery.cluster,

@@ -106,7 +106,7 @@ impl LockHandle {
     fn replicate(&self, partition: PartitionId, command: Command, timeout: Duration, reply: OutcomeCallback) {
         let mut command = lock::encode_command(&command);
         if let Some(trace) = trace::current()
-            && self.0.map().level >= FeatureLevel::TRACES
+            && self.0.map().usable_level() >= FeatureLevel::TRACES
         {
             command = lock::with_trace(trace, &command);
         }

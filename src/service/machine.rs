@@ -149,10 +149,10 @@ impl StateMachine for LockMachine {
     }
 
     fn apply(&mut self, now: LogTime, ticket: Ticket, bytes: &[u8], out: &mut Outbox) {
+        if lock::level_of(bytes) > self.limits.level {
+            return out.stop_at(ticket, "it is newer than --feature-level");
+        }
         if let Some((trace, _)) = lock::split_trace(bytes) {
-            if self.limits.level < FeatureLevel::TRACES {
-                return out.stop_at(ticket, "it is newer than --feature-level");
-            }
             self.traced.push((trace, ticket));
         }
         match lock::decode_logged(bytes) {
@@ -253,7 +253,7 @@ impl StateMachine for LockMachine {
             tokens_skipped: 0,
             pause_ms: 0,
             ends_pause: false,
-ends_sessions: false,
+            ends_sessions: false,
         };
         let is_needed = self.table.last_token().0 + 1 < self.first_token.0;
         is_needed.then(|| lock::encode_succession(&succession))
@@ -267,7 +267,7 @@ ends_sessions: false,
             tokens_skipped: steps * limits::TOKENS_SKIPPED,
             pause_ms: millis(recovery.pause),
             ends_pause: recovery.ends_pause,
-ends_sessions: true,
+            ends_sessions: recovery.level >= FeatureLevel::SUCCESSORS,
         }))
     }
 
@@ -287,5 +287,28 @@ ends_sessions: true,
 
     fn digest(&self) -> u64 {
         self.table.digest()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::types::ClusterId;
+
+    /// Symptom: an older node joined a recovered cluster of its own level, and ended at the first entry.
+    #[test]
+    fn a_recovery_keeps_to_the_feature_level() {
+        let machine = crate::service::machines(FencingToken(1))(PartitionId(0));
+        for level in [FeatureLevel::LOWEST, FeatureLevel::SUCCESSORS] {
+            let recovery = Recovery {
+                cluster: ClusterId(1),
+                pause: Duration::ZERO,
+                ends_pause: false,
+                level,
+            };
+            assert_eq!(lock::level_of(&machine.succession(&recovery).unwrap()), level);
+        }
     }
 }

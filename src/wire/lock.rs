@@ -12,8 +12,8 @@ use super::{DecodeError, pb};
 use crate::lock::{Acquire, Command, HoldId, ListRange, Query, Succession};
 use crate::trace::Trace;
 use crate::types::{
-    AcquisitionId, FencingToken, Identity, Info, InvalidInput, Owner, PartitionId, Permits, Resource, SESSION_PREFIX,
-    check_lock_delay, check_permits, check_prefix, check_ttl,
+    AcquisitionId, FeatureLevel, FencingToken, Identity, Info, InvalidInput, Owner, PartitionId, Permits, Resource,
+    SESSION_PREFIX, check_lock_delay, check_permits, check_prefix, check_ttl,
 };
 
 /// No protobuf message begins with this byte.
@@ -41,7 +41,10 @@ pub enum Logged {
 /// Encodes a succession.
 #[must_use]
 pub fn encode_succession(succession: &Succession) -> Bytes {
-let kind = match succession.ends_sessions { true => pb::CommandKind::Recover, false => pb::CommandKind::Succeed };
+    let kind = match succession.ends_sessions {
+        true => pb::CommandKind::Recover,
+        false => pb::CommandKind::Succeed,
+    };
     let command = pb::Command {
         kind: kind.into(),
         ttl_ms: succession.pause_ms,
@@ -154,7 +157,7 @@ fn encode_hold((resource, fencing_token): &(Resource, FencingToken)) -> Bytes {
     ])
 }
 
-/// Puts a trace before an encoded command. Only for logs with [`FeatureLevel::TRACES`](crate::types::FeatureLevel).
+/// Puts a trace before an encoded command. Only for logs with [`FeatureLevel::TRACES`].
 #[must_use]
 pub fn with_trace(trace: Trace, command: &[u8]) -> Bytes {
     [&[TRACED][..], &trace.id, &trace.span, command].concat().into()
@@ -166,6 +169,17 @@ pub fn split_trace(command: &[u8]) -> Option<(Trace, &[u8])> {
     let (&id, rest) = command.strip_prefix(&[TRACED])?.split_first_chunk()?;
     let (&span, rest) = rest.split_first_chunk()?;
     Some((Trace { id, span }, rest))
+}
+
+/// The feature level that a node needs to decode this command.
+#[must_use]
+pub fn level_of(command: &[u8]) -> FeatureLevel {
+    match *command {
+        [TRACED, ..] => FeatureLevel::TRACES,
+        // The kind is the first field.
+        [_, kind, ..] if u64::from(kind) == RECOVER => FeatureLevel::SUCCESSORS,
+        _ => FeatureLevel::LOWEST,
+    }
 }
 
 fn fields_of(command: &[u8]) -> Fields<'_> {
@@ -219,7 +233,7 @@ pub fn decode_logged(bytes: &[u8]) -> Result<Logged, DecodeError> {
         tokens_skipped: parts.tokens_skipped,
         pause_ms: parts.ttl_ms,
         ends_pause: parts.ends_pause,
-ends_sessions: parts.kind == RECOVER,
+        ends_sessions: parts.kind == RECOVER,
     }))
 }
 

@@ -131,7 +131,7 @@ groups:
           description: "Leases are not affected, but the times in logs are. Check the time service on all nodes."
 
       - alert: KapuUpgradeUnfinished
-        expr: max by (job) (kapu_supported_feature_level) > max by (job) (kapu_feature_level)
+        expr: max by (job) (kapu_supported_feature_level) > min by (job) (kapu_feature_level)
         for: 1d
         labels: {severity: info}
         annotations:

@@ -118,7 +118,10 @@ impl Table {
 
     /// Ends all sessions. Their locks stay closed for the rest of their leases. The table must have no waiters.
     pub(super) fn lose_sessions(&mut self) {
-        let holds = self.holds.iter().filter(|(resource, hold)| hold.is_of_session(resource));
+        let holds = self
+            .holds
+            .iter()
+            .filter(|(resource, hold)| hold.is_of_session(resource));
         for (resource, slot) in Vec::from_iter(holds.map(|(resource, hold)| (resource.clone(), hold.slot))) {
             self.change_hold(&resource, slot, |hold| *hold = hold.clone().into_lost());
         }
