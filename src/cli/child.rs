@@ -23,7 +23,7 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpgrp, kill_process_group, waitid};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_current_process_group, waitid};
 use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
 
 use crate::cli::exit::{Exit, Failure};
@@ -213,7 +213,7 @@ impl Child {
         self.return_terminal();
         // SIGTSTP would only reach the handler of this process. SIGTTIN suspends this process and the others of its
         // pipeline; the kernel ignores it if no shell could continue them, and then the command continues at once.
-        let _ = kill_process_group(getpgrp(), Signal::TTIN);
+        let _ = kill_current_process_group(Signal::TTIN);
     }
 
     /// Continues the command, in the foreground if this process is in the foreground.
@@ -273,7 +273,7 @@ impl Child {
     /// terminal has sent the signal only to the command's group.
     pub fn share_interrupt(&self, exit: Exit) {
         if self.had_terminal && exit == Stop::Interrupt.exit() {
-            let _ = kill_process_group(getpgrp(), Signal::INT);
+            let _ = kill_current_process_group(Signal::INT);
         }
     }
 

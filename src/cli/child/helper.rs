@@ -105,7 +105,7 @@ pub fn start_watcher(group: Pid) -> Result<Child, Failure> {
         .args(["helper", "watch", "--group"])
         .arg(group.to_string())
         .arg("--back")
-        .arg(rustix::process::getpgrp().to_string())
+        .arg(nix::unistd::getpgrp().to_string())
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
@@ -204,7 +204,7 @@ fn wait_for_end(pipe: impl AsFd) -> Duration {
 
 /// Waits until the command must stop, then ends the group with SIGTERM, and with SIGKILL after the grace period.
 async fn watch(group: i32, back: i32) -> Result<Exit, Failure> {
-    let (Some(group), Some(back)) = (Pid::from_raw(group), Pid::from_raw(back)) else {
+    let Some(group) = Pid::from_raw(group) else {
         return Err(Failure::new(Exit::Usage, "0 is not a process group"));
     };
     let grace = wait_for_end(io::stdin());
@@ -213,7 +213,9 @@ async fn watch(group: i32, back: i32) -> Result<Exit, Failure> {
     group.signal(Signal::TERM);
     group.ended_within(grace).await;
     group.signal(Signal::KILL);
-    if let Some(terminal) = terminal.filter(|terminal| terminal.is_with(group.leader())) {
+    if let Some(terminal) = terminal.filter(|terminal| terminal.is_with(group.leader()))
+        && let Some(back) = Pid::from_raw(back)
+    {
         terminal.give_to(back);
     }
     Ok(Exit::Yes)

@@ -9,7 +9,7 @@ use std::io::{self, IsTerminal};
 
 use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::{self, Pid as NixPid};
-use rustix::process::{Pid, getpgrp};
+use rustix::process::Pid;
 
 /// The controlling terminal of this process.
 pub struct Terminal {
@@ -36,7 +36,9 @@ impl Terminal {
         let mut blocked = SigSet::empty();
         blocked.add(Signal::SIGTTOU);
         blocked.thread_block().ok()?;
-        Some(Self { device, own: getpgrp() })
+        // The group is zero if it is outside of the PID namespace, as after `nsenter`.
+        let own = Pid::from_raw(unistd::getpgrp().as_raw())?;
+        Some(Self { device, own })
     }
 
     /// Whether the group of this process is in the foreground.
