@@ -33,7 +33,7 @@ pub const TOKENS_SKIPPED: u64 = 1 << 40;
 /// A recovery skips a random multiple of that, up to this factor. So if two nodes of one cluster are recovered by
 /// mistake, they rarely grant the same tokens.
 pub const SUCCESSORS_APART: u64 = 4096;
-/// More grants than a partition can make in a millisecond. A restore also skips this for the age of its backup.
+/// More grants than a partition can make in a millisecond. A restore skips this for each one of the wall clock.
 pub const GRANTS_PER_MS_MAX: u64 = 10_000;
 /// The number of revisions of the cluster map that a recovery skips: more than the number of changes in the old cluster
 /// that the recovered node may have missed.
@@ -151,7 +151,11 @@ pub const APPLY_BYTES_MAX: usize = 1024 * 1024;
 /// The number of copies that backups have open on one node. Further backups retry until their timeout.
 pub const BACKUP_COPIES_MAX: usize = 8;
 /// A node closes a copy that is not read for this time. The backup then begins that partition again.
-pub const BACKUP_IDLE_MAX: Duration = Duration::from_secs(30);
+pub const BACKUP_IDLE_MAX: Duration = Duration::from_secs(8);
+/// It also closes a copy of this age, because its file grows while a copy is open.
+pub const BACKUP_AGE_MAX: Duration = Duration::from_mins(30);
+/// How often a backup begins a partition again. After that, it fails.
+pub const BACKUP_RESTARTS_MAX: usize = 3;
 
 /// The maximum length of a row's key, in bytes.
 pub const ROW_KEY_BYTES_MAX: usize = 4 * 1024;

@@ -5,11 +5,9 @@ use bytes::Bytes;
 use super::administrator::wrong_reply;
 use super::{AdminReply, AdminRequest, Administrator};
 use crate::error::AdminError;
+use crate::limits;
 use crate::status::NodeStatus;
 use crate::types::{LogTime, NodeId, PartitionId};
-
-/// How often a partition is begun again because the node with its copy has failed.
-const RESTARTS_MAX: usize = 3;
 
 /// A request of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,8 +76,9 @@ impl Administrator {
                     next = part.next.clone();
                     parts.push(part);
                 }
-                Err(error) if restarts == RESTARTS_MAX => return Err(error),
-                Err(_) => {
+                Err(error) if restarts == limits::BACKUP_RESTARTS_MAX => return Err(error),
+                Err(error) => {
+                    tracing::warn!("the backup begins partition {partition} again: {error}");
                     restarts += 1;
                     parts.clear();
                     next = Some(open().await?);

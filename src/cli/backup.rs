@@ -134,7 +134,7 @@ impl BackupArgs {
                 if SystemClock.now() >= shown_at + PROGRESS_EVERY {
                     shown_at = SystemClock.now();
                     note(format_args!(
-                        "{done} of {partitions} partitions are copied, {rows} rows so far"
+                        "{done} of {partitions} partitions are copied, {rows} rows were read"
                     ));
                 }
             };

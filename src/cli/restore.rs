@@ -31,7 +31,7 @@ Then add the other nodes with empty data directories and `kapu serve --join 10.0
 
 Holds keep their tokens, and leases the time that they had left. Locks that were granted after
 the backup are missing, but their holders may still use them. So new tokens are greater by at
-least 2^40, and no locks are granted during --pause. Set it to at least your longest --ttl."
+least 2^40, and no locks are granted during --pause. Set it to your longest --ttl plus --lock-delay."
 )]
 pub struct RestoreArgs {
     /// A file of `kapu backup`, or - for stdin
@@ -51,7 +51,7 @@ pub struct RestoreArgs {
     /// How long the new cluster grants no locks after its start
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration::parse, allow_hyphen_values = true)]
     pause: Duration,
-    /// Needed if the cluster was recovered or restored after this backup: a number above all tokens granted so far
+    /// Needed if the backup is not of the latest cluster: a number above all tokens granted so far
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(..=limits::FIRST_TOKEN_MAX))]
     first_token: Option<u64>,
     /// Create a cluster for a test, while the old one still runs; the clients of the old one never continue with it
@@ -68,7 +68,10 @@ pub async fn run(args: RestoreArgs, credentials: Credentials) -> Result<Exit, Fa
     data_dir.map(check_empty).transpose()?;
     let (header, restoration) = args.read()?;
     print(&describe(&header, &restoration))?;
-    let first_token = args.first_token(&header, restoration.last_token);
+    let first_token = restoration
+        .first_token(millis(SystemClock.wall()))
+        .ok_or_else(|| args.unusable("its fencing tokens are used up"))?;
+    let first_token = first_token.max(FencingToken(args.first_token.unwrap_or_default()));
     let lease_max = Duration::from_secs(restoration.lease_ms_max.div_ceil(1000));
     let rows = restoration
         .finish(first_token, millis(args.pause))
@@ -113,7 +116,7 @@ pub async fn run(args: RestoreArgs, credentials: Credentials) -> Result<Exit, Fa
     ))?;
     if lease_max > args.pause {
         note(format_args!(
-            "warning: the backup has a lease of {lease}, but --pause is {pause}. If such a lease was granted or extended after the backup, its lock may \
+            "warning: the backup has a lease and lock delay of {lease}, but --pause is {pause}. If such a lease was granted or extended after the backup, its lock may \
              get a second holder. To avoid that, restore again with a longer --pause, or start the node later"
         ));
     }
@@ -132,18 +135,7 @@ impl RestoreArgs {
                     .map_err(|error| self.unusable(error))?;
             }
         }
-        if restoration.last_token.0 > i64::MAX.cast_unsigned() {
-            return Err(self.unusable("its fencing tokens are used up"));
-        }
         Ok((header, restoration))
-    }
-
-    /// The age makes a later restore of the same backup begin above all tokens of an earlier one. A wrong wall clock
-    /// loses only that.
-    fn first_token(&self, header: &BackupHeader, last: FencingToken) -> FencingToken {
-        let age_ms = millis(SystemClock.wall()).saturating_sub(header.created_at_ms);
-        let first = last.0 + limits::TOKENS_SKIPPED + age_ms * limits::GRANTS_PER_MS_MAX + 1;
-        FencingToken(first.max(self.first_token.unwrap_or_default()))
     }
 
     fn unusable(&self, why: impl Display) -> Failure {

@@ -9,8 +9,12 @@ use bytes::Bytes;
 
 use super::rows::{self, Saved};
 use super::{Succession, Table};
+use crate::limits;
 use crate::machine::{RestoreError, Row};
 use crate::types::{FencingToken, LogTime};
+
+/// 1 January 2026, in milliseconds since the Unix epoch. No backup is older.
+const EPOCH_MS: u64 = 1_767_225_600_000;
 
 /// Collects the rows of all new partitions.
 #[derive(Debug)]
@@ -24,7 +28,7 @@ pub struct Restoration {
     pub holds: u64,
     /// How many of them end because they are sessions, or belong to one.
     pub of_sessions: u64,
-    /// The longest time that a lease had left.
+    /// The longest time that a lease had left, with its lock delay.
     pub lease_ms_max: u64,
 }
 
@@ -66,11 +70,28 @@ impl Restoration {
                     self.of_sessions += 1;
                 }
                 self.holds += 1;
-                self.lease_ms_max = self.lease_ms_max.max(left_ms);
+                self.lease_ms_max = self.lease_ms_max.max(left_ms.saturating_add(hold.lock_delay_ms.into()));
                 self.rows[resource.partition(self.partitions).0 as usize].push(rows::encode_hold(&resource, &hold));
             }
         }
         Ok(())
+    }
+
+    /// The first token of the new cluster; `None` if too few are left.
+    ///
+    /// It grows with the wall clock faster than a cluster grants. So if an operator restores twice, from any backups of
+    /// one cluster, the second new cluster begins above the first. Nothing else depends on that clock.
+    #[must_use]
+    pub fn first_token(&self, wall_ms: u64) -> Option<FencingToken> {
+        let skipped = wall_ms
+            .saturating_sub(EPOCH_MS)
+            .checked_mul(limits::GRANTS_PER_MS_MAX)?;
+        let first = self
+            .last_token
+            .0
+            .checked_add(skipped)?
+            .checked_add(limits::TOKENS_SKIPPED + 1)?;
+        i64::try_from(first).is_ok().then_some(FencingToken(first))
     }
 
     /// The keys and values of each new partition, in order. They grant from `first_token` on, after `pause_ms`.
@@ -191,6 +212,22 @@ mod tests {
         assert_eq!((saved, table.held()), (vec![true, false], 2));
         table.advance(START.after(700));
         assert_eq!(table.held(), 0);
+    }
+
+    #[test]
+    fn a_later_restore_begins_above_an_earlier_one() {
+        let first = |last, wall_ms| {
+            Restoration {
+                last_token: FencingToken(last),
+                ..Restoration::new(1)
+            }
+            .first_token(wall_ms)
+        };
+        for (earlier, later) in [(5, 1_000_000), (1_000_000, 5), (5, 5)] {
+            assert!(first(later, EPOCH_MS + 60_000).unwrap().0 > first(earlier, EPOCH_MS).unwrap().0 + 60 * 1_000_000);
+        }
+        assert_eq!(first(5, 0), Some(FencingToken(6 + limits::TOKENS_SKIPPED)));
+        assert_eq!(first(u64::MAX / 2, 0), None);
     }
 
     #[test]

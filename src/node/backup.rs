@@ -75,6 +75,7 @@ impl NodeHandle {
             tokio::select! {
                 biased;
                 _ = stopped.changed() => {}
+                () = node.0.clock.sleep(limits::BACKUP_AGE_MAX) => {}
                 _ = node.serve_copy(partition, reads) => {}
             }
         };
@@ -93,7 +94,7 @@ impl NodeHandle {
     pub(super) async fn read_copy(&self, cursor: BackupCursor) -> Result<BackupPart, AdminError> {
         let closed = || {
             AdminError::Refused(format!(
-                "node {} has closed its copy; start the backup again",
+                "node {} has closed its copy: it was read too slowly, the partition has moved, or the node has restarted",
                 self.id()
             ))
         };
