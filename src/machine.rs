@@ -193,7 +193,7 @@ impl From<usize> for Growth {
 
 /// The role in which a replica has applied an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Applier {
+pub enum AppliedAs {
     /// It has proposed the entry.
     Leader {
         /// The time since the proposal.
@@ -201,8 +201,8 @@ pub enum Applier {
     },
     /// It has received the entry, or has stopped to lead.
     Follower,
-    /// The entry was on its disk at the start, so it may have applied it before.
-    Restarted,
+    /// It replays the entry from its log after a restart.
+    Replay,
 }
 
 /// A saved row cannot be restored.
@@ -242,7 +242,7 @@ pub trait StateMachine: Send {
     /// [`Outbox::stop_at`].
     fn apply(&mut self, now: LogTime, ticket: Ticket, command: &[u8], out: &mut Outbox);
     /// Called after the last command of an entry, for metrics and traces. It must not change the replicated state.
-    fn applied(&mut self, _by: Applier) {}
+    fn applied(&mut self, _by: AppliedAs) {}
     /// The approximate memory of the state, in bytes.
     fn bytes(&self) -> usize {
         0

@@ -135,6 +135,12 @@ pub struct PartitionStatus {
 }
 
 impl PartitionStatus {
+    /// The number of committed entries that a follower of this leader lacks.
+    #[must_use]
+    pub const fn lag(&self, follower: &FollowerStatus) -> u64 {
+        self.commit.0.saturating_sub(follower.matched.0)
+    }
+
     /// Whether the node has a replica of this partition.
     #[must_use]
     pub fn has_state(&self) -> bool {

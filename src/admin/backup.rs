@@ -56,7 +56,7 @@ impl Administrator {
     ///
     /// # Errors
     /// As [`Administrator::admit`]. The timeout is for each part.
-    pub async fn copy(
+    pub async fn back_up_partition(
         &self,
         partition: PartitionId,
         mut on_part: impl FnMut(&BackupPart),

@@ -11,9 +11,9 @@ use tonic::Status;
 use super::audit;
 use super::forced::Notices;
 use super::metrics::Exporter;
-use super::observation::Observation;
 use super::port::Port;
 use super::principal::Principal;
+use super::telemetry::Telemetry;
 use crate::admin::{AdminCaller, AdminReply, AdminRequest};
 use crate::client::proxy::Proxy;
 use crate::client::{CallOptions, Caller, Client, ClientEnv, ClientError};
@@ -198,10 +198,10 @@ impl Entrance {
         timeout: Duration,
         reply: impl FnOnce(Result<Outcome, RequestError>) + Send + 'static,
     ) {
-        let observation = Observation::begin(&self.port, &request);
-        let trace = observation.trace();
+        let telemetry = Telemetry::begin(&self.port, &request);
+        let trace = telemetry.trace();
         let reply = move |result| {
-            observation.end(&result);
+            telemetry.end(&result);
             reply(result);
         };
         let request = match self.principal.authorize(request) {
@@ -220,19 +220,20 @@ impl Entrance {
 
     /// As [`super::Backend::request`], if the sender has the permission.
     pub async fn request(&self, request: Request, timeout: Duration) -> Result<Answered, RequestError> {
-        let (observation, partition) = (
-            Observation::begin(&self.port, &request),
+        let (telemetry, partition) = (
+            Telemetry::begin(&self.port, &request),
             request.partition(self.port.partitions),
         );
-        let result = trace::poll_in(observation.trace(), self.execute(request, timeout)).await;
-        observation.end(&result);
+        let result = trace::poll_in(telemetry.trace(), self.request_uncounted(request, timeout)).await;
+        telemetry.end(&result);
         Ok(Answered {
             outcome: result?,
             leader: self.port.backend.leader_address(partition),
         })
     }
 
-    async fn execute(&self, request: Request, timeout: Duration) -> Result<Outcome, RequestError> {
+    /// The same without metrics and traces. The web page must not change the graphs of a cluster.
+    pub async fn request_uncounted(&self, request: Request, timeout: Duration) -> Result<Outcome, RequestError> {
         let request = self.principal.authorize(request)?;
         let follow_up = self.follow_up_of(&request);
         let result = self.port.backend.request(request, timeout).await;

@@ -22,11 +22,11 @@ mod grpc;
 mod health;
 mod kahuna;
 mod metrics;
-mod observation;
 mod page;
 mod port;
 mod principal;
 mod rest;
+mod telemetry;
 #[cfg(test)]
 mod tests;
 

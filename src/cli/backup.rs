@@ -138,13 +138,16 @@ impl BackupArgs {
                     ));
                 }
             };
-            let parts = administrator.copy(PartitionId(done), progress).await.map_err(|error| {
-                let Failure { exit, message } = error.into();
-                Failure::new(
-                    exit,
-                    format_args!("the backup has failed at partition {done}: {message}"),
-                )
-            })?;
+            let parts = administrator
+                .back_up_partition(PartitionId(done), progress)
+                .await
+                .map_err(|error| {
+                    let Failure { exit, message } = error.into();
+                    Failure::new(
+                        exit,
+                        format_args!("the backup has failed at partition {done}: {message}"),
+                    )
+                })?;
             parts.into_iter().try_for_each(|part| write(encoder.part(part)))?;
         }
         Ok(written)

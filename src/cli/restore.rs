@@ -15,7 +15,7 @@ use crate::clock::{Clock as _, SystemClock, millis};
 use crate::limits;
 use crate::lock::Restoration;
 use crate::network::GrpcNetwork;
-use crate::node::{Restored, restore};
+use crate::node::{InitialState, restore};
 use crate::security::Credentials;
 use crate::status::NodeStatus;
 use crate::types::{FencingToken, NodeId};
@@ -91,7 +91,7 @@ pub async fn run(args: RestoreArgs, credentials: Credentials) -> Result<Exit, Fa
         "writing {partitions} partitions to {}",
         data_dir.display()
     ));
-    let restored = Restored {
+    let restored = InitialState {
         node,
         old,
         is_successor: !args.rehearsal,

@@ -73,7 +73,7 @@ async fn check(node: &NodeHandle, is_new_leader: bool) -> Result<(), AdminError>
     for command in &commands {
         node.change_map(command).await?;
     }
-    let all_live = || map.nodes.keys().all(|id| node.hears(*id));
+    let all_live = || map.nodes.keys().all(|id| node.is_live(*id));
     if commands.is_empty()
         && (!is_new_leader || all_live())
         && let Some(command) = plan(&map, &directory.reports(), |node| directory.health(node))
@@ -102,7 +102,8 @@ fn wanted(node: &NodeHandle, map: &ClusterMap) -> Vec<MapCommand> {
     let removals = map.leaving.iter().map(|(&id, &since)| MapCommand::Forget { id, since });
     let level = map.lowest_level();
     // A node that is down may return with its old version. A forgotten node may still vote in the system partition.
-    let is_settled = map.nodes.keys().all(|id| node.hears(*id)) && node.0.roster.members().keys().eq(map.nodes.keys());
+    let is_settled =
+        map.nodes.keys().all(|id| node.is_live(*id)) && node.0.roster.members().keys().eq(map.nodes.keys());
     updates
         .chain(removals)
         .chain((level > map.level && is_settled).then_some(MapCommand::Raise { level }))

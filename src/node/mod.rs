@@ -100,7 +100,7 @@ mod join;
 mod local;
 mod mailboxes;
 mod map;
-mod measures;
+mod metrics;
 mod partitions;
 mod recovery;
 mod restore;
@@ -124,7 +124,7 @@ pub use crate::config::{LogEngine, NodeConfig};
 pub use crate::env::Env;
 pub use crate::error::PartitionError;
 pub use crate::events::{Events, Lagged, NodeEvent};
-pub use crate::machine::{Answer, Applier, Outbox, Recovery, RestoreError, Row, StateEvent, StateMachine, Ticket};
+pub use crate::machine::{Answer, AppliedAs, Outbox, Recovery, RestoreError, Row, StateEvent, StateMachine, Ticket};
 pub use crate::network::{GrpcNetwork, MemoryNetwork, PeerProtocol};
 pub use crate::partition::{WatchRequest, Watched};
 #[doc(inline)]
@@ -135,7 +135,7 @@ pub use handle::NodeHandle;
 pub use join::{JoinError, OnProgress};
 use mailboxes::Mailboxes;
 pub use recovery::{RecoverError, last_entries, other_members, recover, stored_home};
-pub use restore::{Restored, restore};
+pub use restore::{InitialState, restore};
 
 /// How long a stopping node waits until other nodes have taken over its leaderships.
 const HAND_OVER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);

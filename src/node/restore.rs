@@ -17,7 +17,7 @@ use crate::types::{ClusterId, FeatureLevel, Index, LogTime, NodeId, PartitionId,
 use crate::wire::placement::encode_rows;
 
 /// The state with which a new cluster begins.
-pub struct Restored {
+pub struct InitialState {
     /// The id of its first node.
     pub node: NodeId,
     /// The old cluster. The new one gets its name and its replication.
@@ -34,7 +34,7 @@ pub struct Restored {
 ///
 /// # Errors
 /// [`StorageError`], also if the directory belongs to a node.
-pub async fn restore(env: &Env, mut restored: Restored) -> Result<ClusterId, StorageError> {
+pub async fn restore(env: &Env, mut restored: InitialState) -> Result<ClusterId, StorageError> {
     if let (_, Some(home)) = storage::prepare(env)? {
         let reason = format!("belongs to node {}; choose an empty directory", home.node_id);
         return Err(StorageError::Mismatch {
@@ -73,7 +73,7 @@ pub async fn restore(env: &Env, mut restored: Restored) -> Result<ClusterId, Sto
 }
 
 /// The node reports its real addresses when it starts.
-fn first_map(home: &Home, Restored { old, is_successor, .. }: &Restored) -> ClusterMap {
+fn first_map(home: &Home, InitialState { old, is_successor, .. }: &InitialState) -> ClusterMap {
     let node = MapNode {
         peer_address: PEER_ADDRESS_DEFAULT.to_owned(),
         priority: PRIORITY_DEFAULT,

@@ -9,12 +9,12 @@ use std::num::NonZeroUsize;
 use bytes::Bytes;
 
 use super::audit;
-use super::meter::Meter;
+use super::metrics::TableMetrics;
 use super::owners::Owners;
 use crate::clock::millis;
 use crate::limits;
 use crate::lock::{Change, Command, Succession, Table};
-use crate::machine::{Answer, Applier, Growth, Outbox, Recovery, RestoreError, Row, StateMachine, Ticket};
+use crate::machine::{Answer, AppliedAs, Growth, Outbox, Recovery, RestoreError, Row, StateMachine, Ticket};
 use crate::trace::{Side, Span, Trace};
 use crate::types::{FeatureLevel, FencingToken, Full, LogTime, PartitionId};
 use crate::wire::lock::{self, Logged};
@@ -33,7 +33,7 @@ pub struct LockMachine {
     limits: Limits,
     /// The table comes from saved rows, and the audit log does not say that yet.
     is_restored: bool,
-    meter: Option<Meter>,
+    metrics: Option<TableMetrics>,
     /// The traced commands of the entry that is being applied.
     traced: Vec<(Trace, Ticket)>,
 }
@@ -53,7 +53,12 @@ pub struct Limits {
 
 impl LockMachine {
     /// An empty state machine that grants no token below `first_token` after this node has become leader.
-    pub fn new(partition: PartitionId, limits: Limits, first_token: FencingToken, meter: Option<Meter>) -> Self {
+    pub fn new(
+        partition: PartitionId,
+        limits: Limits,
+        first_token: FencingToken,
+        metrics: Option<TableMetrics>,
+    ) -> Self {
         let mut table = Table::default();
         if limits.owners.is_some() {
             table.watch_owners();
@@ -62,7 +67,7 @@ impl LockMachine {
             partition,
             is_restored: false,
             traced: Vec::new(),
-            meter,
+            metrics,
             table,
             first_token,
             limits,
@@ -141,9 +146,9 @@ impl StateMachine for LockMachine {
         }
         self.table.keep_events(out.keeps_events() || crate::audit::is_enabled());
         self.table.advance(now);
-        // After a snapshot, no entry may follow.
-        if let Some(meter) = &self.meter {
-            meter.record_size(&self.table);
+        // Also here, because an idle partition applies no entry after a snapshot.
+        if let Some(metrics) = &self.metrics {
+            metrics.record_size(&self.table);
         }
         self.finish("", out);
     }
@@ -172,15 +177,22 @@ impl StateMachine for LockMachine {
         }
     }
 
-    fn applied(&mut self, by: Applier) {
-        for (trace, ticket) in self.traced.drain(..).filter(|_| by != Applier::Restarted) {
+    fn applied(&mut self, by: AppliedAs) {
+        for (trace, ticket) in self.traced.drain(..).filter(|_| by != AppliedAs::Replay) {
             let mut span = Span::start(trace, Side::Replica, "apply");
-            span.set("kapu.role", if by == Applier::Follower { "follower" } else { "leader" });
+            span.set(
+                "kapu.role",
+                if by == AppliedAs::Follower {
+                    "follower"
+                } else {
+                    "leader"
+                },
+            );
             span.set("kapu.partition", self.partition);
             span.set("kapu.index", ticket.index);
         }
-        if let Some(meter) = &self.meter {
-            meter.record_entry(&mut self.table, by);
+        if let Some(metrics) = &self.metrics {
+            metrics.record_entry(&mut self.table, by);
         }
     }
 

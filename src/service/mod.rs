@@ -8,7 +8,7 @@ mod forward;
 mod handle;
 mod keep_alive;
 mod machine;
-mod meter;
+mod metrics;
 mod owners;
 #[cfg(test)]
 mod tests;
@@ -26,7 +26,7 @@ use crate::metrics::Metrics;
 use crate::node::{Node, NodeBuilder, StartError};
 use crate::types::{FeatureLevel, FencingToken};
 use machine::{Limits, LockMachine};
-use meter::Meter;
+use metrics::TableMetrics;
 use owners::Owners;
 
 /// Creates the state machines of lock partitions.
@@ -53,8 +53,8 @@ pub fn builder(env: Env, config: NodeConfig, first_token: FencingToken) -> NodeB
     let metrics = config.has_metrics.then(Arc::<Metrics>::default);
     let shared = metrics.clone();
     let builder = Node::builder(env, config, move |partition| {
-        let meter = shared.clone().map(|metrics| Meter::new(metrics, partition));
-        Box::new(LockMachine::new(partition, limits.clone(), first_token, meter))
+        let metrics = shared.clone().map(|metrics| TableMetrics::new(metrics, partition));
+        Box::new(LockMachine::new(partition, limits.clone(), first_token, metrics))
     });
     match metrics {
         Some(metrics) => builder.metrics(metrics),

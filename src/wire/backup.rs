@@ -61,7 +61,7 @@ impl BackupEncoder {
 
     fn record(&mut self, message: &impl Message) -> Vec<u8> {
         let payload = message.encode_to_vec();
-        let length = u32::try_from(payload.len()).expect("it was one reply");
+        let length = u32::try_from(payload.len()).expect("a record fits into one gRPC reply");
         self.checksum = xxh3_64_with_seed(&payload, self.checksum);
         [&length.to_le_bytes()[..], &self.checksum.to_le_bytes(), &payload].concat()
     }

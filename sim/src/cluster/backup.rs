@@ -18,7 +18,7 @@ impl Cluster {
         let operator = self.operator().with_timeout(TIMEOUT);
         for partition in 0..self.0.options.partitions {
             let began_ns = true_ns();
-            let Ok(parts) = operator.copy(PartitionId(partition), |_| ()).await else {
+            let Ok(parts) = operator.back_up_partition(PartitionId(partition), |_| ()).await else {
                 continue;
             };
             let (mut table, mut rows) = (Table::default(), parts.iter().flat_map(|part| &part.rows));

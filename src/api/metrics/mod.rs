@@ -28,7 +28,7 @@ use crate::status::NodeStatus;
 use crate::types::NodeId;
 use process::Process;
 use requests::Requests;
-pub use requests::{Class, Timer};
+pub use requests::{OutcomeLabel, Timer};
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -162,7 +162,7 @@ impl Exporter {
         );
         out.register(
             "kapu_state_max_bytes",
-            "--state-bytes-max",
+            "Memory limit for holds and waiters: --state-bytes-max",
             gauge(status.state_bytes_max),
         );
     }
@@ -175,11 +175,11 @@ impl Exporter {
         let map = self.node.map();
         let moving = map.placements.iter().filter(|placement| placement.is_moving());
         let is_degraded =
-            |voters: &[NodeId]| voters.iter().filter(|voter| self.node.hears(**voter)).count() < map.replication;
+            |voters: &[NodeId]| voters.iter().filter(|voter| self.node.is_live(**voter)).count() < map.replication;
         let degraded = map.placements.iter().filter(|placement| is_degraded(&placement.voters));
         out.register(
             "kapu_partitions",
-            "Partitions with locks",
+            "Partitions, without the system partition",
             gauge(status.partitions.len()),
         );
         out.register(
@@ -215,7 +215,7 @@ impl Exporter {
         for info in status.nodes.iter().filter(|info| info.node != status.node_id) {
             let peer = info.node;
             draining.get_or_create(&label(peer)).set(info.is_draining.into());
-            up.get_or_create(&label(peer)).set(self.node.hears(peer).into());
+            up.get_or_create(&label(peer)).set(self.node.is_live(peer).into());
             queued
                 .get_or_create(&label(peer))
                 .set(self.node.queued_bytes(peer) as i64);
@@ -225,7 +225,7 @@ impl Exporter {
         }
         for replica in status.replicas() {
             for follower in replica.followers.iter() {
-                let entries = replica.commit.0.saturating_sub(follower.matched.0);
+                let entries = replica.lag(follower);
                 lag.get_or_create(&label(follower.node)).inc_by(entries.cast_signed());
             }
         }
@@ -257,7 +257,7 @@ impl Exporter {
         } = self;
         out.register(
             "kapu_requests",
-            "Answered requests of the clients of this node, over all protocols",
+            "Requests of the clients of this node, over all protocols",
             requests.counts.clone(),
         );
         out.register(
@@ -280,7 +280,11 @@ impl Exporter {
             "One sync of a file",
             metrics.disk_sync.clone(),
         );
-        out.register("kapu_disk_written_bytes", "Written data", metrics.disk_written.clone());
+        out.register(
+            "kapu_disk_written_bytes",
+            "Bytes written to the data directory",
+            metrics.disk_written.clone(),
+        );
         out.register(
             "kapu_queued_requests",
             "Requests in progress in the partitions, without waiters",

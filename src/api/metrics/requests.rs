@@ -11,33 +11,37 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 
 use crate::clock::{Clock as _, SystemClock};
-use crate::error::RequestError;
+use crate::error::{NotLeader, RequestError};
 use crate::lock::{Outcome, Request, RequestKind};
 use crate::metrics::{durations, seconds};
 
 type Label = (&'static str, &'static str);
 
-/// The label `outcome`: a position in [`Class::NAMES`].
+/// The label `outcome`: a position in [`OutcomeLabel::NAMES`].
 #[derive(Clone, Copy)]
-pub enum Class {
+pub enum OutcomeLabel {
     Ok,
     Busy,
     NotHeld,
     Paused,
     NotLeader,
+    NoLeader,
+    Cancelled,
     Overloaded,
     Full,
     Refused,
     Unknown,
 }
 
-impl Class {
+impl OutcomeLabel {
     pub const NAMES: [&str; Self::Unknown as usize + 1] = [
         "ok",
         "busy",
         "not_held",
         "paused",
         "not_leader",
+        "no_leader",
+        "cancelled",
         "overloaded",
         "full",
         "refused",
@@ -50,6 +54,7 @@ impl Class {
             Ok(Outcome::LockDoesNotExist | Outcome::InvalidOwner) => Self::NotHeld,
             Ok(Outcome::Paused { .. }) => Self::Paused,
             Ok(_) => Self::Ok,
+            Err(RequestError::NotLeader(NotLeader { leader: None, .. })) => Self::NoLeader,
             Err(RequestError::NotLeader(_) | RequestError::Stopping) => Self::NotLeader,
             Err(RequestError::Overloaded(_) | RequestError::Expired) => Self::Overloaded,
             Err(RequestError::Full(_)) => Self::Full,
@@ -69,7 +74,7 @@ pub struct Requests {
 
 /// The series of one kind of request.
 struct Series {
-    counts: [Counter; Class::NAMES.len()],
+    counts: [Counter; OutcomeLabel::NAMES.len()],
     duration: Histogram,
 }
 
@@ -79,7 +84,8 @@ impl Requests {
         let durations = Family::<_, Histogram>::new_with_constructor(durations);
         let by_kind = RequestKind::NAMES.map(|kind| {
             Arc::new(Series {
-                counts: Class::NAMES.map(|class| counts.get_or_create_owned(&[("kind", kind), ("outcome", class)])),
+                counts: OutcomeLabel::NAMES
+                    .map(|outcome| counts.get_or_create_owned(&[("kind", kind), ("outcome", outcome)])),
                 duration: durations.get_or_create_owned(&[("kind", kind)]),
             })
         });
@@ -94,19 +100,21 @@ impl Requests {
         Timer {
             series: Arc::clone(&self.by_kind[RequestKind::of(request) as usize]),
             began: SystemClock.now(),
+            outcome: OutcomeLabel::Cancelled,
         }
     }
 }
 
-/// A request in progress.
+/// A request in progress. It is counted when this is dropped, so also if its client has gone.
 pub struct Timer {
     series: Arc<Series>,
     began: Duration,
+    pub outcome: OutcomeLabel,
 }
 
-impl Timer {
-    pub fn end(self, class: Class) {
-        self.series.counts[class as usize].inc();
+impl Drop for Timer {
+    fn drop(&mut self) {
+        self.series.counts[self.outcome as usize].inc();
         self.series.duration.observe(seconds(self.began, SystemClock.now()));
     }
 }

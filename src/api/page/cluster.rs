@@ -137,7 +137,7 @@ fn at_leader(partition: PartitionId, all: &[&NodeStatus]) -> Option<Partition> {
         .max_by_key(|(_, replica)| (replica.term, replica.role == Role::Leader))?;
     let follower = |follower: &FollowerStatus| Follower {
         node: follower.node.0,
-        lag: leader.commit.0.saturating_sub(follower.matched.0),
+        lag: leader.lag(follower),
         is_live: follower.is_live,
         is_voter: leader.membership.has_vote(follower.node),
     };

@@ -239,8 +239,7 @@ impl<'a> Reader<'a> {
         }
         Ok(self
             .entrance
-            .request(Request::Query(query), QUERY_TIMEOUT)
-            .await?
-            .outcome)
+            .request_uncounted(Request::Query(query), QUERY_TIMEOUT)
+            .await?)
     }
 }

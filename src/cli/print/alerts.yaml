@@ -59,7 +59,7 @@ groups:
           description: "Unless you upgrade or add nodes, look for restarts, slow disks and lost packets. A higher --election-timeout may help."
 
       - alert: KapuRequestsFail
-        expr: sum by (job) (rate(kapu_requests_total{outcome=~"overloaded|unknown"}[5m])) > 0.01 * sum by (job) (rate(kapu_requests_total[5m]))
+        expr: sum by (job) (rate(kapu_requests_total{outcome=~"no_leader|overloaded|unknown"}[5m])) > 0.01 * sum by (job) (rate(kapu_requests_total[5m]))
         for: 5m
         labels: {severity: critical}
         annotations:

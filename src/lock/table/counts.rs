@@ -38,7 +38,7 @@ impl Table {
 
     /// The number of waiters for all locks.
     #[must_use]
-    pub fn queued(&self) -> usize {
+    pub fn waiter_count(&self) -> usize {
         self.waiters.count()
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{AppliedEntry, Core};
 use crate::hlc::Hlc;
-use crate::machine::{Applier, Outbox, Ticket};
+use crate::machine::{AppliedAs, Outbox, Ticket};
 use crate::partition::log_clock::{Now, Passed};
 use crate::partition::observer::Applied;
 use crate::raft::{Entry, Position, is_membership};
@@ -21,7 +21,7 @@ impl Core {
             self.applied.index.next(),
             "entries are applied in order, each once"
         );
-        let applier = self.applier(entry, now);
+        let role = self.applied_as(entry, now);
         let callers = self.pending.take_entry(entry.index);
         self.applied = Position {
             term: entry.term,
@@ -64,7 +64,7 @@ impl Core {
         if let Some(reason) = out.take_unreadable() {
             return Err(format!("partition {}: {reason}", self.partition));
         }
-        self.machine.applied(applier);
+        self.machine.applied(role);
         if batch.keeps_events {
             self.watches.add(self.applied, batch.hlc, out.take_events());
         } else {
@@ -74,13 +74,13 @@ impl Core {
         Ok(batch.hlc)
     }
 
-    fn applier(&self, entry: &Entry, now: Now) -> Applier {
+    fn applied_as(&self, entry: &Entry, now: Now) -> AppliedAs {
         match self.pending.proposed_at(entry.index) {
-            Some(at) => Applier::Leader {
+            Some(at) => AppliedAs::Leader {
                 commit_time: now.monotonic.saturating_sub(at),
             },
-            None if entry.index <= self.recovered => Applier::Restarted,
-            None => Applier::Follower,
+            None if entry.index <= self.recovered => AppliedAs::Replay,
+            None => AppliedAs::Follower,
         }
     }
 

@@ -1,18 +1,18 @@
 //! The metrics and the span of one request, from the entrance to its result.
 
-use super::metrics::{Class, Timer};
+use super::metrics::{OutcomeLabel, Timer};
 use super::port::Port;
 use crate::error::RequestError;
 use crate::lock::{Outcome, Request, RequestKind};
 use crate::trace::{self, Side, Span, Trace};
 
-pub struct Observation {
+pub struct Telemetry {
     timer: Option<Timer>,
     /// Boxed, because few requests have one.
     span: Option<Box<Span>>,
 }
 
-impl Observation {
+impl Telemetry {
     pub fn begin(port: &Port, request: &Request) -> Self {
         let span = trace::current().map(|parent| {
             let mut span = Span::start(parent, Side::Server, RequestKind::of(request).name());
@@ -35,11 +35,11 @@ impl Observation {
     }
 
     pub fn end(self, result: &Result<Outcome, RequestError>) {
-        if let Some(timer) = self.timer {
-            timer.end(Class::of(result));
+        if let Some(mut timer) = self.timer {
+            timer.outcome = OutcomeLabel::of(result);
         }
         if let Some(mut span) = self.span {
-            span.set("kapu.outcome", Class::NAMES[Class::of(result) as usize]);
+            span.set("kapu.outcome", OutcomeLabel::NAMES[OutcomeLabel::of(result) as usize]);
             span.end(result);
         }
     }

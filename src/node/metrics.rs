@@ -18,7 +18,7 @@ impl NodeHandle {
 
     /// Whether a member sends heartbeats, and its disk works.
     #[must_use]
-    pub fn hears(&self, member: NodeId) -> bool {
+    pub fn is_live(&self, member: NodeId) -> bool {
         self.0.directory.health(member) == Health::Live
     }
 

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use crate::lock::Table;
-use crate::machine::Applier;
+use crate::machine::AppliedAs;
 use crate::metrics::{Metrics, TableSize};
 use crate::types::PartitionId;
 
-pub struct Meter {
+pub struct TableMetrics {
     metrics: Arc<Metrics>,
     size: TableSize,
 }
 
-impl Meter {
+impl TableMetrics {
     pub fn new(metrics: Arc<Metrics>, partition: PartitionId) -> Self {
         let size = metrics.table(partition);
         Self { metrics, size }
@@ -20,13 +20,13 @@ impl Meter {
 
     pub fn record_size(&self, table: &Table) {
         self.size.holds.set(table.held() as i64);
-        self.size.waiters.set(table.queued() as i64);
+        self.size.waiters.set(table.waiter_count() as i64);
     }
 
-    pub fn record_entry(&self, table: &mut Table, by: Applier) {
+    pub fn record_entry(&self, table: &mut Table, by: AppliedAs) {
         self.record_size(table);
         let (metrics, counts) = (&self.metrics, table.take_counts());
-        if let Applier::Leader { commit_time } = by {
+        if let AppliedAs::Leader { commit_time } = by {
             let seconds = commit_time.as_secs_f64();
             metrics.commit.observe(seconds);
             metrics.grants.inc_by(counts.grants);
