@@ -92,6 +92,12 @@ pub struct Watch {
     last: PartitionId,
     /// The revision in that partition after the last event that the program has taken.
     delivered: Revision,
+    /// The number of partitions of the cluster.
+    partitions: u32,
+    /// Only the partition of this lock is watched.
+    only: Option<Resource>,
+    /// Another cluster has replaced the watched one, and may have another number of partitions.
+    is_replaced: bool,
 }
 
 impl fmt::Debug for Watch {
@@ -120,8 +126,7 @@ impl Client {
     /// # Errors
     /// [`ClientError`] if a partition does not reply within the timeout.
     pub async fn watch(&self, prefix: &str) -> Result<Watch, ClientError> {
-        let all = (0..self.partitions().await?).map(PartitionId);
-        self.watch_partitions(prefix, all).await
+        self.watch_partitions(prefix, self.partitions().await?, None).await
     }
 
     /// Continues a watch at its [`Watch::position`], for example after a restart of the program. The nodes keep only
@@ -132,8 +137,8 @@ impl Client {
     /// [`ClientError`] if no node replies, and [`ClientError::Compacted`] if the cluster has another number of
     /// partitions.
     pub async fn watch_after(&self, prefix: &str, position: &Position) -> Result<Watch, ClientError> {
-        let all: Vec<_> = (0..self.partitions().await?).map(PartitionId).collect();
-        if !position.revisions.keys().eq(&all) {
+        let partitions = self.partitions().await?;
+        if !position.revisions.keys().copied().eq((0..partitions).map(PartitionId)) {
             return Err(ClientError::Compacted);
         }
         let cluster = position.cluster;
@@ -141,7 +146,12 @@ impl Client {
             let revision = *revision;
             (*partition, Some(Bookmark { cluster, revision }))
         };
-        Ok(Watch::new(self, prefix, position.revisions.iter().map(bookmark)))
+        Ok(Watch::new(
+            self,
+            prefix,
+            partitions,
+            position.revisions.iter().map(bookmark),
+        ))
     }
 
     /// Reports who holds the lock `name`, now and after each change: for example who leads an election.
@@ -150,9 +160,9 @@ impl Client {
     /// As [`Client::watch`], and [`ClientError::InvalidInput`] if the name is invalid.
     pub async fn observe(&self, name: &str) -> Result<Observer, ClientError> {
         let resource = Resource::new(name)?;
-        let partition = resource.partition(self.partitions().await?);
+        let partitions = self.partitions().await?;
         Ok(Observer {
-            watch: self.watch_partitions(name, [partition].into_iter()).await?,
+            watch: self.watch_partitions(name, partitions, Some(resource.clone())).await?,
             resource,
             last: None,
             has_news: true,
@@ -162,9 +172,17 @@ impl Client {
     pub(super) async fn watch_partitions(
         &self,
         prefix: &str,
-        partitions: impl Iterator<Item = PartitionId>,
+        partitions: u32,
+        only: Option<Resource>,
     ) -> Result<Watch, ClientError> {
-        let mut watch = Watch::new(self, prefix, partitions.map(|partition| (partition, None)));
+        let one = only.as_ref().map(|resource| resource.partition(partitions).0);
+        let watched = one
+            .map_or(0..partitions, |one| one..one + 1)
+            .map(|number| (PartitionId(number), None));
+        let mut watch = Watch {
+            only,
+            ..Watch::new(self, prefix, partitions, watched)
+        };
         while watch.after.values().any(Option::is_none) {
             watch.receive().await?;
         }
@@ -173,7 +191,12 @@ impl Client {
 }
 
 impl Watch {
-    fn new(client: &Client, prefix: &str, after: impl Iterator<Item = (PartitionId, Option<Bookmark>)>) -> Self {
+    fn new(
+        client: &Client,
+        prefix: &str,
+        partitions: u32,
+        after: impl Iterator<Item = (PartitionId, Option<Bookmark>)>,
+    ) -> Self {
         let mut watch = Self {
             client: client.clone(),
             prefix: prefix.to_owned(),
@@ -183,6 +206,9 @@ impl Watch {
             events: VecDeque::new(),
             last: PartitionId::default(),
             delivered: Revision::default(),
+            partitions,
+            only: None,
+            is_replaced: false,
         };
         watch
             .after
@@ -209,8 +235,25 @@ impl Watch {
                 self.delivered = seen.revision;
                 return Ok(seen.event);
             }
+            if self.is_replaced {
+                Box::pin(self.check_partitions()).await?;
+            }
             self.receive().await?;
         }
+    }
+
+    /// Begins anew if `kapu restore` has changed the number of partitions.
+    async fn check_partitions(&mut self) -> Result<(), ClientError> {
+        let client = self.client.clone();
+        let partitions = client.partitions().await?;
+        if partitions == self.partitions {
+            self.is_replaced = false;
+            return Ok(());
+        }
+        *self = client
+            .watch_partitions(&self.prefix, partitions, self.only.clone())
+            .await?;
+        Err(ClientError::Compacted)
     }
 
     /// The position after the last event that [`Watch::next`] has returned.
@@ -233,6 +276,15 @@ impl Watch {
     async fn receive(&mut self) -> Result<(), ClientError> {
         let reply = self.requests.next().await;
         let (partition, answer) = reply.expect("each partition has a request");
+        let cluster = match answer.as_ref().map(|answer| &answer.outcome) {
+            Ok(Outcome::Compacted { next }) => Some(next.cluster),
+            // The new cluster may lack this partition.
+            Err(_) => Some(self.client.request_cluster_id()).filter(|cluster| *cluster != ClusterId::default()),
+            Ok(_) => None,
+        };
+        self.is_replaced |= self.after[&partition]
+            .zip(cluster)
+            .is_some_and(|(after, cluster)| after.cluster != cluster);
         let result = answer.and_then(|answer| match answer.outcome {
             Outcome::Watched { events, next } => {
                 self.unanswered.remove(&partition);

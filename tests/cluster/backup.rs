@@ -47,9 +47,15 @@ async fn a_running_client_continues_with_the_restored_cluster() {
     )
     .await;
     let late = must_lock(&client, &name("late"), &owner("lost"), HELD).await;
+    // A new partition has this lock.
+    let watched = (0..)
+        .map(|number| name(&format!("watched-{number}")))
+        .find(|lock| lock.partition(7).0 == 6)
+        .unwrap();
+    let mut watch = client.watch("watched-").await.unwrap();
 
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
-    cluster.restore(file.as_ref(), 3).await;
+    cluster.restore(file.as_ref(), 7).await;
     cluster.start_all();
     cluster.ready().await;
     let check = async |client: &Client| {
@@ -62,6 +68,13 @@ async fn a_running_client_continues_with_the_restored_cluster() {
         }
     };
     check(&client).await;
+    // The watch notices the new cluster, and then its partitions.
+    for _ in 0..2 {
+        assert!(watch.next().await.is_err(), "events are missing");
+    }
+    assert!(watch.position().to_string().contains(",6:"));
+    must_lock(&client, &watched, &owner("next"), HELD).await;
+    assert_eq!(watch.next().await.unwrap().resource, watched);
     assert!(must_lock(&client, &name("late"), &owner("next"), HELD).await > late);
     expect(
         &cluster,

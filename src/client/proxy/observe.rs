@@ -74,8 +74,8 @@ impl Holders {
     async fn look(&mut self) -> Result<Option<Observed>, ClientError> {
         let Some(watch) = &mut self.watch else {
             let (client, name) = (&self.proxy.client, self.resource.as_str());
-            let partition = self.resource.partition(self.proxy.partitions);
-            let watch = client.watch_partitions(name, [partition].into_iter()).await?;
+            let only = Some(self.resource.clone());
+            let watch = client.watch_partitions(name, self.proxy.partitions, only).await?;
             let holder = client.holder(name).await?.filter(|holder| !holder.is_lost);
             self.watch = Some(watch);
             return Ok(holder.map(Observed::from));
