@@ -41,6 +41,7 @@ const REGRESSIONS: [Regression; 8] = regressions![
     "two_members_moved_at_once" turns on "move",
     "old_disk_started_often" turns on "disks_refused",
     "restarted_during_removal" turns on "removed_nodes_ended",
+    "level_rose_during_removal" turns on "removed_nodes_ended",
     "removed_node_on_wiped_disk" turns on "move_all",
     "lease_read_from_deposed_leader" turns on "stall_sync",
     "refused_by_a_node_with_an_old_map" turns on "leave",
