@@ -35,7 +35,7 @@ macro_rules! regressions {
     };
 }
 
-const REGRESSIONS: [Regression; 8] = regressions![
+const REGRESSIONS: [Regression; 9] = regressions![
     "corrupt_disk_copied" turns on "faults_skipped",
     "last_member_on_old_disk" turns on "faults_skipped",
     "two_members_moved_at_once" turns on "move",

@@ -36,16 +36,11 @@ async fn a_running_client_continues_with_the_restored_cluster() {
     )
     .await;
     load.stop().await;
+    let restore = ["restore", &file, "--data-dir", &new];
     expect(&cluster, &["backup", &file], 2, "--overwrite").await;
     expect(&cluster, &["restore", &file, "--check"], 0, "").await;
     expect(&cluster, &["restore", &file, "--data-dir", &used], 2, "is not empty").await;
-    expect(
-        &cluster,
-        &["restore", &file, "--data-dir", &new],
-        1,
-        "of the old cluster runs at",
-    )
-    .await;
+    expect(&cluster, &restore, 1, "of the old cluster runs at").await;
     let late = must_lock(&client, &name("late"), &owner("lost"), HELD).await;
     // A new partition has this lock.
     let watched = (0..)
@@ -76,13 +71,7 @@ async fn a_running_client_continues_with_the_restored_cluster() {
     must_lock(&client, &watched, &owner("next"), HELD).await;
     assert_eq!(watch.next().await.unwrap().resource, watched);
     assert!(must_lock(&client, &name("late"), &owner("next"), HELD).await > late);
-    expect(
-        &cluster,
-        &["restore", &file, "--data-dir", &new],
-        1,
-        "already recovered or restored",
-    )
-    .await;
+    expect(&cluster, &restore, 1, "already recovered or restored").await;
 
     let second = cluster.add(2, NodeId(1));
     cluster.settled(second).await;

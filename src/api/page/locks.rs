@@ -237,9 +237,8 @@ impl<'a> Reader<'a> {
         if SystemClock.now() > self.deadline {
             return Err(RequestError::Expired);
         }
-        Ok(self
-            .entrance
+        self.entrance
             .request_uncounted(Request::Query(query), QUERY_TIMEOUT)
-            .await?)
+            .await
     }
 }
