@@ -60,7 +60,7 @@ scripts! {
     a_session_renews_and_ends_its_holds_and_places
     a_session_that_asks_again_keeps_its_place_and_its_hold
     a_waiter_leaves_but_a_holder_does_not
-    a_recovery_ends_all_sessions,
+    a_recovery_ends_all_sessions
     a_holder_replaces_its_information
     a_zero_ttl_ends_at_once
     an_idle_lock_is_held_for_its_whole_lease

@@ -12,7 +12,6 @@ mod harness;
 #[path = "../cluster/ledger.rs"]
 mod ledger;
 #[path = "../cluster/load.rs"]
-#[expect(dead_code, reason = "the tests use more of it")]
 mod load;
 #[path = "../cluster/process.rs"]
 #[expect(dead_code, reason = "the tests use more of it")]
