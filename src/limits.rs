@@ -33,7 +33,7 @@ pub const TOKENS_SKIPPED: u64 = 1 << 40;
 /// A recovery skips a random multiple of that, up to this factor. So if two nodes of one cluster are recovered by
 /// mistake, they rarely grant the same tokens.
 pub const SUCCESSORS_APART: u64 = 4096;
-/// More grants than a partition can make in a millisecond. A restore skips this for each one of the wall clock.
+/// More grants than a partition can make in a millisecond. See `lock::succession::tokens_skipped`.
 pub const GRANTS_PER_MS_MAX: u64 = 10_000;
 /// The number of revisions of the cluster map that a recovery skips: more than the number of changes in the old cluster
 /// that the recovered node may have missed.

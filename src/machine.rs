@@ -221,6 +221,8 @@ pub struct Recovery {
     pub ends_pause: bool,
     /// The feature level of the cluster. The command must not need a higher one.
     pub level: FeatureLevel,
+    /// The wall clock, in milliseconds since the Unix epoch. It may be wrong.
+    pub wall_ms: u64,
 }
 
 /// Creates an empty state machine for a partition, which may then be filled with saved rows.

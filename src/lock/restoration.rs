@@ -8,13 +8,10 @@
 use bytes::Bytes;
 
 use super::rows::{self, Saved};
+use super::succession::tokens_skipped;
 use super::{Succession, Table};
-use crate::limits;
 use crate::machine::{RestoreError, Row};
 use crate::types::{FencingToken, LogTime};
-
-/// 1 January 2026, in milliseconds since the Unix epoch. No backup is older.
-const EPOCH_MS: u64 = 1_767_225_600_000;
 
 /// Collects the rows of all new partitions.
 #[derive(Debug)]
@@ -78,19 +75,9 @@ impl Restoration {
     }
 
     /// The first token of the new cluster; `None` if too few are left.
-    ///
-    /// It grows with the wall clock faster than a cluster grants. So if an operator restores twice, from any backups of
-    /// one cluster, the second new cluster begins above the first. Nothing else depends on that clock.
     #[must_use]
     pub fn first_token(&self, wall_ms: u64) -> Option<FencingToken> {
-        let skipped = wall_ms
-            .saturating_sub(EPOCH_MS)
-            .checked_mul(limits::GRANTS_PER_MS_MAX)?;
-        let first = self
-            .last_token
-            .0
-            .checked_add(skipped)?
-            .checked_add(limits::TOKENS_SKIPPED + 1)?;
+        let first = self.last_token.0.checked_add(tokens_skipped(wall_ms, 0) + 1)?;
         i64::try_from(first).is_ok().then_some(FencingToken(first))
     }
 
@@ -128,6 +115,8 @@ impl Restoration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits;
+    use crate::lock::succession::EPOCH_MS;
     use crate::lock::{Acquire, Command, HoldId, Outcome, Query};
     use crate::machine::Ticket;
     use crate::types::{AcquisitionId, Identity, Info, Owner, Resource};

@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
+use crate::clock::millis;
 use crate::env::Env;
 use crate::hlc::Hlc;
 use crate::limits;
@@ -113,6 +114,7 @@ pub async fn recover(
             pause,
             ends_pause,
             level: map.level,
+            wall_ms: millis(env.clock.wall()),
         };
         prepare_all(opened, &home, machines, map, &recovery).await
     };

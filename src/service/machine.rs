@@ -13,6 +13,7 @@ use super::metrics::TableMetrics;
 use super::owners::Owners;
 use crate::clock::millis;
 use crate::limits;
+use crate::lock::succession::tokens_skipped;
 use crate::lock::{Change, Command, Succession, Table};
 use crate::machine::{Answer, AppliedAs, Growth, Outbox, Recovery, RestoreError, Row, StateMachine, Ticket};
 use crate::trace::{Side, Span, Trace};
@@ -272,11 +273,9 @@ impl StateMachine for LockMachine {
     }
 
     fn succession(&self, recovery: &Recovery) -> Option<Bytes> {
-        // Two successors of one cluster rarely skip the same number of tokens.
-        let steps = 1 + recovery.cluster.0 % limits::SUCCESSORS_APART;
         Some(lock::encode_succession(&Succession {
             first_token: FencingToken(0),
-            tokens_skipped: steps * limits::TOKENS_SKIPPED,
+            tokens_skipped: tokens_skipped(recovery.wall_ms, recovery.cluster.0),
             pause_ms: millis(recovery.pause),
             ends_pause: recovery.ends_pause,
             ends_sessions: recovery.level >= FeatureLevel::SUCCESSORS,
@@ -317,6 +316,7 @@ mod tests {
             let recovery = Recovery {
                 cluster: ClusterId(1),
                 pause: Duration::ZERO,
+                wall_ms: 0,
                 ends_pause: false,
                 level,
             };
