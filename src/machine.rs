@@ -277,6 +277,10 @@ pub trait StateMachine: Send {
     fn next_deadline(&self) -> Option<LogTime> {
         None
     }
+    /// The rest of the pause after a recovery, in milliseconds, for display.
+    fn pause_ms(&self) -> u64 {
+        0
+    }
     /// A command that must be applied before all others, if the state needs one. A leader proposes it when it begins,
     /// and before its next command, until this returns `None`. It must be idempotent.
     fn opening(&self) -> Option<Bytes> {

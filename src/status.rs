@@ -1,6 +1,7 @@
 //! The status of a node, for display and for clients.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::hlc::Hlc;
 use crate::raft::{FollowerStatus, Membership, Role};
@@ -36,6 +37,8 @@ pub struct NodeStatus {
     pub replication: u32,
     /// The id of the node.
     pub node_id: NodeId,
+    /// The version of its program.
+    pub version: String,
     /// Its client address.
     pub client_address: String,
     /// The members of all partitions.
@@ -53,6 +56,24 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
+    /// For how many seconds some partition of this node still grants nothing.
+    #[must_use]
+    pub fn pause_seconds(&self) -> u64 {
+        self.partitions
+            .iter()
+            .map(|replica| replica.pause_ms.div_ceil(1000))
+            .max()
+            .unwrap_or_default()
+    }
+
+    /// The same as a text for users, if there is a pause.
+    #[must_use]
+    pub fn pause_warning(&self) -> Option<String> {
+        let left = humantime::format_duration(Duration::from_secs(self.pause_seconds()));
+        (!left.get_ref().is_zero())
+            .then(|| format!("no locks are granted for another {left}, because the cluster was recovered or restored"))
+    }
+
     /// All replicas of this node, with that of the system partition last.
     pub fn replicas(&self) -> impl Iterator<Item = &PartitionStatus> {
         self.partitions.iter().chain(&self.system)
@@ -132,6 +153,8 @@ pub struct PartitionStatus {
     pub applied_at: Option<Hlc>,
     /// The memory of the state on this node, in bytes.
     pub state_bytes: u64,
+    /// For this time it grants nothing, after a recovery or a restore.
+    pub pause_ms: u64,
 }
 
 impl PartitionStatus {

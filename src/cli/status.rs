@@ -40,7 +40,8 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
         ..Page::of(&view)
     };
     output.print(&page)?;
-    let warnings = security_warnings(&view);
+    let mut warnings = security_warnings(&view);
+    warnings.extend(view.statuses().find_map(|status| status.pause_warning()));
     warnings
         .iter()
         .chain(&advice::needed_nodes(&view))
@@ -111,6 +112,8 @@ struct NodeRow {
     address: String,
     reachable: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
     /// Why the node does not take part in its cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -174,14 +177,25 @@ impl Page {
     }
 
     fn node_table(&self) -> String {
-        let mut rows = vec![["NODE", "ADDRESS", "LOCK MEMORY", "STATE"].map(String::from).to_vec()];
+        let mut rows = vec![
+            ["NODE", "ADDRESS", "VERSION", "LOCK MEMORY", "STATE"]
+                .map(String::from)
+                .to_vec(),
+        ];
         for row in &self.nodes {
             let state = match (&row.error, &row.waits_for) {
                 (Some(error), _) => format!("not reachable: {error}"),
                 (None, Some(reason)) => format!("up, but {reason}"),
                 (None, None) => "up".to_owned(),
             };
-            rows.push(vec![number(row.node), row.address.clone(), row.memory(), state]);
+            let version = row.version.as_deref().unwrap_or("-").to_owned();
+            rows.push(vec![
+                number(row.node),
+                row.address.clone(),
+                version,
+                row.memory(),
+                state,
+            ]);
         }
         table(&rows)
     }
@@ -258,6 +272,7 @@ impl NodeRow {
                 let bytes = status.partitions.iter().map(|partition| partition.state_bytes);
                 bytes.sum()
             }),
+            version: view.state.as_ref().ok().map(|status| status.version.clone()),
             state_bytes_max: view.state.as_ref().ok().map(|status| status.state_bytes_max),
             partitions: status
                 .partitions
@@ -370,10 +385,10 @@ mod tests {
 cluster kapu: 2 of 2 partitions have a leader
 cluster id 0000000000000005, revision 8 of the cluster map, feature level 1, replication 3
 
-NODE  ADDRESS  LOCK MEMORY      STATE
-1     h1:1     2.9 of 1024 MiB  up
-2     h2:1     2.9 of 1024 MiB  up
-3     h3:1     -                not reachable: connection refused
+NODE  ADDRESS  VERSION  LOCK MEMORY      STATE
+1     h1:1     0.1.0    2.9 of 1024 MiB  up
+2     h2:1     0.1.0    2.9 of 1024 MiB  up
+3     h3:1     -        -                not reachable: connection refused
 
 PARTITION  NODE  ROLE      LEADER  TERM  LAST  COMMIT  APPLIED  DURABLE  APPLIED AT
 0          1     leader    1       2     9     8       7        9        2026-11-26T10:00:00.123Z+7

@@ -333,6 +333,7 @@ pub(super) mod tests {
             followers: std::sync::Arc::new([]),
             applied_at: Some(Hlc(1_795_687_200_123 << 16 | 7)),
             state_bytes: 1_500_000,
+            pause_ms: 0,
         };
         NodeStatus {
             cluster: "kapu".into(),
@@ -343,6 +344,7 @@ pub(super) mod tests {
             partitions: partitions.iter().enumerate().map(replica).collect(),
             clocks_ahead: Vec::new(),
             state_bytes_max: 1024 * 1024 * 1024,
+            version: "0.1.0".to_owned(),
             ..NodeStatus::default()
         }
     }

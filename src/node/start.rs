@@ -269,6 +269,7 @@ fn on_map(exchange: &Arc<Exchange>, remember: &Remember, supported: FeatureLevel
             }));
         }
         if map.level > exchange.roster.map().level {
+            tracing::info!("the cluster uses feature level {}; it never goes back", map.level);
             remember(Fact::Level(map.level), Box::new(|| ()));
         }
         exchange.set_map(&map);

@@ -231,6 +231,7 @@ impl NodeHandle {
             map_revision: map.revision,
             level: map.level,
             node_id: config.node_id,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
             client_address: config.client_address.clone(),
             nodes: self.nodes(&map),
             replication: u32::try_from(map.replication).expect("at most REPLICATION_MAX"),

@@ -247,6 +247,7 @@ impl Core {
             followers: Arc::clone(&self.followers),
             applied_at: self.hlc,
             state_bytes: self.machine.bytes() as u64,
+            pause_ms: self.machine.pause_ms(),
         }
     }
 

@@ -257,7 +257,16 @@ impl StateMachine for LockMachine {
     }
 
     fn next_deadline(&self) -> Option<LogTime> {
-        self.table.next_deadline()
+        // Log time must advance during a pause, so that the status shows its end.
+        self.table
+            .next_deadline()
+            .into_iter()
+            .chain(self.table.pause().map(|pause| pause.end))
+            .min()
+    }
+
+    fn pause_ms(&self) -> u64 {
+        self.table.pause().map_or(0, |pause| pause.start.until(pause.end))
     }
 
     fn opening(&self) -> Option<Bytes> {

@@ -14,7 +14,7 @@ use crate::types::{ClusterId, FeatureLevel, Index, NodeId, PartitionId, Term};
 
 const ROLES: [Role; 4] = [Role::Follower, Role::PreCandidate, Role::Candidate, Role::Leader];
 
-/// Encodes a status, and adds the version of this program.
+/// Encodes a status.
 #[must_use]
 pub fn encode_status(status: NodeStatus) -> pb::StatusReply {
     let node = |info: NodeInfo| pb::NodeInfo {
@@ -47,7 +47,7 @@ pub fn encode_status(status: NodeStatus) -> pb::StatusReply {
         replication: status.replication,
         system: status.system.as_ref().map(encode_partition),
         node_id: status.node_id.0,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: status.version,
         address: status.client_address,
         nodes: status
             .nodes
@@ -81,6 +81,7 @@ fn encode_partition(status: &PartitionStatus) -> pb::PartitionStatus {
         membership: status.membership.encode(),
         followers: status.followers.iter().map(encode_follower).collect(),
         state_bytes: status.state_bytes,
+        pause_ms: status.pause_ms,
     }
 }
 
@@ -141,6 +142,7 @@ pub fn decode_status(reply: pb::StatusReply) -> Result<NodeStatus, DecodeError> 
             .map(|clock| (NodeId(clock.node_id), clock.by_ms))
             .collect(),
         state_bytes_max: reply.state_bytes_max,
+        version: reply.version,
         waits_for: reply.waits_for,
         security: SecurityStatus {
             hash: reply.security_hash,
@@ -176,6 +178,7 @@ fn decode_partition(status: &pb::PartitionStatus) -> Result<PartitionStatus, Dec
         followers: status.followers.iter().map(decode_follower).collect(),
         applied_at: (status.applied_at != 0).then_some(Hlc(status.applied_at)),
         state_bytes: status.state_bytes,
+        pause_ms: status.pause_ms,
     })
 }
 

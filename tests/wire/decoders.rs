@@ -313,6 +313,7 @@ fn status() -> Bytes {
         }]),
         applied_at: Some(Hlc(77)),
         state_bytes: 1_000_000,
+        pause_ms: 1,
     };
     let status = NodeStatus {
         cluster: "test".to_owned(),
@@ -329,6 +330,7 @@ fn status() -> Bytes {
         partitions: vec![partition; 3],
         clocks_ahead: vec![(NodeId(2), 3_600_000)],
         state_bytes_max: 1 << 40,
+        version: "0.1.0".to_owned(),
         ..Default::default()
     };
     wire::encode_status(status).encode_to_vec().into()

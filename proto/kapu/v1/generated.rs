@@ -2171,6 +2171,9 @@ pub struct PartitionStatus {
     /// The memory of its held locks, in bytes.
     #[prost(uint64, tag = "20")]
     pub state_bytes: u64,
+    /// For this time it grants nothing, after a recovery or a restore.
+    #[prost(uint64, tag = "21")]
+    pub pause_ms: u64,
 }
 /// The leader's information about a follower.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -16,7 +16,6 @@ use http::header::CONTENT_TYPE;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
-use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
 use super::Entrance;
@@ -78,11 +77,14 @@ impl Exporter {
 
     fn add_node(&self, out: &mut Registry, status: &NodeStatus) {
         let labels = [
-            ("version", env!("CARGO_PKG_VERSION").to_owned()),
+            ("version", status.version.clone()),
             ("cluster_id", status.cluster_id.to_string()),
             ("node_id", status.node_id.to_string()),
         ];
-        out.register("kapu_node", "Identifies this node", Info::new(labels));
+        // Older tools do not know the type `info`.
+        let info = Family::<_, Gauge>::default();
+        info.get_or_create(&labels).set(1);
+        out.register("kapu_node_info", "Identifies this node", info);
         let own = status.nodes.iter().find(|info| info.node == status.node_id);
         out.register(
             "kapu_feature_level",
@@ -119,6 +121,11 @@ impl Exporter {
         let tables: Vec<_> = led.map(|replica| metrics.table(replica.partition)).collect();
         let holds: i64 = tables.iter().map(|table| table.holds.get()).sum();
         let waiters: i64 = tables.iter().map(|table| table.waiters.get()).sum();
+        out.register(
+            "kapu_pause_remaining_seconds",
+            "Time until locks are granted again, after a recovery or a restore",
+            gauge(status.pause_seconds()),
+        );
         let bytes: u64 = status.partitions.iter().map(|replica| replica.state_bytes).sum();
         out.register(
             "kapu_led_partitions",

@@ -126,7 +126,10 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
     let clock = |(node, ms): &(NodeId, u64)| format!("the clock of node {node} is {ms} ms ahead");
     let texts = [status.waits_for.clone(), status.security.warning.clone()];
     let texts = texts.into_iter().filter(|text| !text.is_empty());
-    texts.chain(status.clocks_ahead.iter().map(clock)).collect()
+    texts
+        .chain(status.pause_warning())
+        .chain(status.clocks_ahead.iter().map(clock))
+        .collect()
 }
 
 /// A partition as its leader reports it. Only the highest term counts, because a replaced leader may not know that yet.

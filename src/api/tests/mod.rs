@@ -112,8 +112,10 @@ fn status() -> NodeStatus {
         followers: Arc::new([]),
         applied_at: None,
         state_bytes: 0,
+        pause_ms: 0,
     };
     NodeStatus {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
         cluster: "test".to_owned(),
         node_id: NodeId(1),
         client_address: "127.0.0.1:2070".to_owned(),

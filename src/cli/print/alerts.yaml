@@ -1,9 +1,9 @@
-# Alert rules for Prometheus, for kapu @VERSION@. Give each cluster its own `job`.
+# Alert rules for Prometheus, for kapu @VERSION@. Give each cluster its own `job`, whose name begins with kapu.
 groups:
   - name: kapu
     rules:
       - alert: KapuClusterDown
-        expr: max by (job) (max_over_time(kapu_ready[1d])) unless on (job) kapu_ready
+        expr: max by (job) (up{job=~"kapu.*"} or max_over_time(kapu_ready[1d])) unless on (job) kapu_ready
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -17,6 +17,21 @@ groups:
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.job }} have no leader. Their locks cannot be taken or renewed."
           description: "`kapu status` names the nodes to start. Use `kapu recover` only if their disks are lost."
+
+      - alert: KapuOtherCluster
+        expr: count by (job) (count by (job, cluster_id) (max_over_time(kapu_node_info{cluster_id!~"0+"}[1d]))) > 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The nodes of {{ $labels.job }} have had {{ $value }} different cluster ids within a day."
+          description: "One change is normal after a recovery or a restore. Otherwise locks may have two holders: stop the nodes that have lost their data. `kapu status` shows the id."
+
+      - alert: KapuPaused
+        expr: max by (job) (kapu_pause_remaining_seconds) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} grants no locks for another {{ $value | humanizeDuration }}."
+          description: "It was recovered or restored, and waits until the leases of lost locks have ended."
 
       - alert: KapuNodeDown
         expr: max by (job, peer) (kapu_peer_up) == 0 unless on (job, peer) kapu_peer_draining == 1

@@ -1,7 +1,10 @@
-//! The numbers that a table provides for metrics. They are not part of its state.
+//! The numbers that a table provides for metrics and for the status.
+
+use std::ops::Range;
 
 use super::Table;
 use crate::lock::EventKind;
+use crate::types::LogTime;
 
 /// What has happened in a table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,6 +31,12 @@ impl Table {
     /// Returns the counts since the last call.
     pub fn take_counts(&mut self) -> Counts {
         std::mem::take(&mut self.counts)
+    }
+
+    /// The rest of the time in which no free lock is granted.
+    #[must_use]
+    pub fn pause(&self) -> Option<Range<LogTime>> {
+        self.is_paused().then_some(self.now..self.paused_until)
     }
 
     /// The number of holds.

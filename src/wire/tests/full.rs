@@ -46,6 +46,7 @@ fn partition(partition: u32) -> PartitionStatus {
         followers: nodes(members).map(follower).collect(),
         applied_at: Some(Hlc(u64::MAX)),
         state_bytes: u64::MAX,
+        pause_ms: u64::MAX,
     }
 }
 
@@ -80,6 +81,7 @@ fn status(partitions: u32) -> NodeStatus {
         system: Some(partition(limits::PARTITIONS_MAX)),
         clocks_ahead: nodes(limits::STATUS_NODES_MAX).map(|node| (node, u64::MAX)).collect(),
         state_bytes_max: u64::MAX,
+        version: "0.1.0".to_owned(),
     }
 }
 
