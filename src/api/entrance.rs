@@ -163,7 +163,10 @@ impl Entrance {
         let permitted = match request {
             AdminRequest::Status(_) => Ok(()),
             // A backup changes nothing, and contains what a list of all locks shows.
-            AdminRequest::Backup(_) => self.principal.authorize_seeing(""),
+            AdminRequest::Backup(_) => self
+                .principal
+                .authorize_admin()
+                .or_else(|_| self.principal.authorize_seeing("")),
             _ => self.principal.authorize_admin(),
         };
         if !matches!(*self.principal, Principal::Peer) {

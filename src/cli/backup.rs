@@ -10,12 +10,13 @@ use serde::Serialize;
 use crate::admin::{BackupHeader, BackupPart};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{Output, Report, note};
+use crate::cli::restore::read_file;
 use crate::cli::signals::Signals;
 use crate::client::{Client, ClientError};
 use crate::clock::{Clock as _, SystemClock, millis};
 use crate::status::NodeStatus;
 use crate::types::{ClusterId, PartitionId};
-use crate::wire::backup::BackupEncoder;
+use crate::wire::backup::{BackupDecoder, BackupEncoder};
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
@@ -26,11 +27,11 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(1);
   kapu restore --check kapu-$(date +%F).backup
 
 Clients go on meanwhile. Each partition is copied at one moment, with all grants that were
-acknowledged before. The file appears only when it is complete. Needs `see` for all locks.")]
+acknowledged before. The file appears only when it is complete. Needs `admin`, or `see` for all locks.")]
 pub struct BackupArgs {
     /// The new file, or - for stdout
     file: PathBuf,
-    /// Replace the file if it exists
+    /// Replace the file if it is an earlier backup of this cluster
     #[arg(long)]
     overwrite: bool,
 }
@@ -109,6 +110,7 @@ impl BackupArgs {
 
     async fn copy_all(&self, client: &Client, out: &mut dyn Write) -> Result<Written, Failure> {
         let (header, endpoints) = describe(client).await?;
+        self.check_old_file(&header.status)?;
         let administrator = client
             .at(endpoints)?
             .administrator()
@@ -151,6 +153,24 @@ impl BackupArgs {
             parts.into_iter().try_for_each(|part| write(encoder.part(part)))?;
         }
         Ok(written)
+    }
+
+    /// Nodes that have lost their disks may found an empty cluster. Its backup must not replace the last good one.
+    fn check_old_file(&self, status: &NodeStatus) -> Result<(), Failure> {
+        if !self.overwrite || self.file == Path::new("-") || !self.file.exists() {
+            return Ok(());
+        }
+        let old = read_file(&self.file)
+            .ok()
+            .and_then(|old| BackupDecoder::open(&old.into()).ok());
+        let (file, cluster) = (self.file.display(), status.cluster_id);
+        match old.map(|(header, _)| header.status.cluster_id) {
+            Some(old) if old == cluster || status.predecessors.contains(&old) => Ok(()),
+            _ => Err(Failure::new(
+                Exit::No,
+                format_args!("{file} is not a backup of cluster {cluster}, so it stays; choose another name"),
+            )),
+        }
     }
 
     fn cannot_write(&self, error: &io::Error) -> Failure {

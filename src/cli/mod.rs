@@ -335,7 +335,7 @@ fn run(cli: Cli) -> Result<Exit, Failure> {
         Command::Print { file } => print::run(file),
         Command::Recover(args) => block_on(recover::run(args, global.credentials()?)),
         Command::Backup(args) => with_client(&global, async |client| backup::run(args, &client, global.output).await),
-        Command::Restore(args) => block_on(restore::run(args, global.credentials()?)),
+        Command::Restore(args) => block_on(restore::run(args, global.credentials()?, global.output)),
         Command::Dev(args) => block_on(dev::run(args, global.log_format)),
         Command::Lock(args) => with_client(&global, async |client| lock::run(args, &client).await),
         Command::Elect(args) => with_client(&global, async |client| elect::run(args, &client).await),

@@ -161,7 +161,12 @@ fn objection(home: &Home, address: &str, status: &NodeStatus) -> Option<String> 
 }
 
 fn warning(home: &Home, last: &[(PartitionId, Option<Position>)]) -> String {
-    let missing = match last.iter().filter(|(_, last)| last.is_none()).count() {
+    let missing = match last
+        .iter()
+        .take(home.partitions as usize)
+        .filter(|(_, last)| last.is_none())
+        .count()
+    {
         0 => "It has all partitions".to_owned(),
         missing => format!(
             "It lacks {missing} of {} partitions. All locks in those are lost",

@@ -17,6 +17,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{note, print};
+use crate::cli::restore::rivals;
 use crate::cli::settings::{ServeConfig, Settings};
 use crate::cli::signals::Signals;
 use crate::cli::{Global, logging, seams};
@@ -84,6 +85,9 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     let config = args.resolve(global)?;
     logging::start(log_format, logging::FILTER_NODE, config.security.audit_log.as_deref())?;
     seams::raise_descriptor_limit();
+    if !cfg!(feature = "otlp") && std::env::var_os("OTEL_EXPORTER_OTLP_ENDPOINT").is_some() {
+        tracing::warn!("OTEL_EXPORTER_OTLP_ENDPOINT is set, but only a build with `--features otlp` sends traces");
+    }
     #[cfg(feature = "otlp")]
     let _export = super::otlp::Export::start("kapu", Some(&config.node.client_address));
     let runtime = build_runtime(config.threads)?;
@@ -132,9 +136,11 @@ async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> 
         Box::pin(announcing.announce(config.node.client_address.clone())),
     );
     TokioSpawn.spawn("leaders", Box::pin(leaders::report(node.handle())));
+    let rivals = rivals::check_at_start(node.handle().brief_status(), &config.data_dir, credentials.clone());
     let result = tokio::select! {
         biased;
         failure = node.failed() => ended(failure),
+        Err(failure) = rivals => Err(failure),
         never = join::settle(&node, &config, &credentials) => match never {},
         _ = signals.next() => Ok(Exit::Yes),
         () = parent_gone => Ok(Exit::Yes),

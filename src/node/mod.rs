@@ -173,7 +173,8 @@ pub enum StartError {
     Network(#[from] NetworkError),
     /// The settings contain nodes that were never in the cluster of the data directory.
     #[error(
-        "the data directory belongs to cluster {cluster} with the nodes {members}, which never had the nodes {strangers} of --peers. To add this node \
+        "the data directory belongs to cluster {cluster} with the nodes {members}, which never had the nodes {strangers} of --peers. After `kapu restore`, \
+         start this one node without --peers, and all others with empty data directories and --join. To add this node \
          to the cluster of those nodes, start it with an empty data directory and `kapu serve --join ADDR`, where ADDR is one of them. To start it in the \
          cluster of the data directory, remove them from --peers; also if they joined that cluster while this node was down"
     )]

@@ -18,8 +18,6 @@ use crate::wire::placement::encode_rows;
 
 /// The state with which a new cluster begins.
 pub struct InitialState {
-    /// The id of its first node.
-    pub node: NodeId,
     /// The old cluster. The new one gets its name and its replication.
     pub old: NodeStatus,
     /// Whether the clients of the old cluster continue with the new one.
@@ -45,7 +43,7 @@ pub async fn restore(env: &Env, mut restored: InitialState) -> Result<ClusterId,
     let home = Home {
         cluster_id: storage::begin_recovery(env)?,
         cluster: restored.old.cluster.clone(),
-        node_id: restored.node,
+        node_id: NodeId(1),
         partitions: u32::try_from(restored.rows.len()).expect("at most PARTITIONS_MAX"),
     };
     storage::admit(env, &home)?;

@@ -20,7 +20,7 @@ async fn expect(cluster: &Cluster, line: &[&str], code: i32, text: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_client_continues_with_the_restored_cluster() {
     let (mut cluster, folder) = (Cluster::start(3).await, tempfile::tempdir().unwrap());
-    let [file, new, used] = ["backup", "new", ""].map(|name| folder.path().join(name).display().to_string());
+    let [file, new] = ["backup", "new"].map(|name| folder.path().join(name).display().to_string());
     let (client, mut held) = (cluster.client().await, Vec::new());
     for lock in (0..20).map(|number| name(&format!("kept-{number}"))) {
         held.push((must_lock(&client, &lock, &owner("keeper"), HELD).await, lock));
@@ -36,10 +36,9 @@ async fn a_running_client_continues_with_the_restored_cluster() {
     )
     .await;
     load.stop().await;
-    let restore = ["restore", &file, "--data-dir", &new];
+    let restore = ["restore", &file, "--pause=1s", "--data-dir", &new];
     expect(&cluster, &["backup", &file], 2, "--overwrite").await;
     expect(&cluster, &["restore", &file, "--check"], 0, "").await;
-    expect(&cluster, &["restore", &file, "--data-dir", &used], 2, "is not empty").await;
     expect(&cluster, &restore, 1, "of the old cluster runs at").await;
     let late = must_lock(&client, &name("late"), &owner("lost"), HELD).await;
     // A new partition has this lock.

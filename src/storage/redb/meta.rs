@@ -477,7 +477,7 @@ fn describe(identity: &Identity) -> [(&'static str, String, &'static str); 3] {
         (
             "node_id",
             text(identity.node_id),
-            "choose the data directory of this node, or an empty one",
+            "correct --node-id, or choose the data directory of this node, or an empty one",
         ),
         (
             "partitions",

@@ -1,0 +1,41 @@
+"""The mistakes of an operator with backups. tests/cluster/backup.rs has the normal case."""
+
+import json
+import shutil
+
+from nodes import LONG_MS, TIMEOUT, Cluster, Node, kapu, poll
+
+
+def back_up_and_lose_the_disk(cluster):
+    node, file = cluster.nodes[0], cluster.folder / "backup"
+    node.post("/v1/lock", resource="a", owner="x", ttl_ms=LONG_MS)
+    poll(lambda: "kapu_feature_level 2" in node.get("/metrics").text)
+    for _ in range(2):
+        kapu("backup", file, "--overwrite", "--endpoints", node.address)
+    node.kill()
+    assert "is not empty" in kapu("restore", file, "--pause=1h", "--data-dir", cluster.folder / "1", code=2)
+    shutil.rmtree(cluster.folder / "1")
+    return node, file
+
+
+def test_an_empty_cluster_neither_replaces_the_backup_nor_runs_beside_the_restored_one(tmp_path):
+    with Cluster(tmp_path, []) as cluster:
+        node, file = back_up_and_lose_the_disk(cluster)
+        cluster.heal()
+        poll(lambda: "kapu_feature_level 2" in node.get("/metrics").text)
+        assert "so it stays" in kapu("backup", file, "--overwrite", "--endpoints", node.address, code=1)
+        assert json.loads(kapu("restore", file, "--check", "--output=json"))["holds"] == 1
+        assert "with the same name" in kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "new", code=1)
+        assert "WARNING" in kapu("restore", file, "--pause=1s", "--data-dir", tmp_path / "new", "--rehearsal")
+
+
+def test_a_second_restored_node_ends_and_the_first_shows_its_pause(tmp_path):
+    with Cluster(tmp_path, []) as cluster:
+        node, file = back_up_and_lose_the_disk(cluster)
+        for machine in tmp_path, tmp_path / "other":
+            kapu("restore", file, "--pause=1h", "--data-dir", machine / "1")
+        cluster.heal()
+        second = Node(tmp_path / "other", 1, [])
+        second.start()
+        assert second.process.wait(TIMEOUT) == 78
+        assert "no locks are granted" in kapu("status", "--check", "--endpoints", node.address, code=1)
