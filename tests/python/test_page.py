@@ -47,6 +47,8 @@ def test_a_blocked_lock_has_its_holder_and_its_waiters(follower, name, threads):
     waiter = threads.submit(follower.post, "/v1/lock", resource=name, owner="b", ttl_ms=LONG_MS, wait_ms=LONG_MS)
     blocked = poll(lambda: follower.get("/page/locks", prefix=name).json()["blocked"])
     assert [(row["resource"], row["holder"]["owner"], row["waiters"]) for row in blocked] == [(name, "a", 1)]
+    found = follower.get("/page/locks", prefix=name, text="OTHER").json()["held"]
+    assert [row["resource"] for row in found] == [f"{name}/other"]
     lock = follower.get("/page/lock", resource=name).json()
     assert [[item["owner"] for item in lock[key]] for key in ("holders", "waiters")] == [["a"], ["b"]]
     follower.post("/v1/unlock", resource=name, owner="a")

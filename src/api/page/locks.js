@@ -30,7 +30,8 @@ const missingPartitions = ({ all, found }) => [...new Set([...all.missing, ...(f
 function emptyNote(locks, text) {
   if (missingPartitions(locks).length) return note("Not known, because some partitions do not reply.");
   if (locks.search !== byId("search").value) return note("Searching…");
-  return note(locks.search ? "No match." : text);
+  if (!locks.search) return note(text);
+  return note(locks.all.has_more_held ? "No match in the locks that were searched." : "No match.");
 }
 
 /** Keeps the first estimate of the start of each hold. Otherwise rows of about the same age would swap places. */
@@ -60,7 +61,7 @@ function heldView(locks) {
   const blocked = new Set(matchingRows(locks, "blocked").map((row) => row.resource));
   const [rows, more] = firstRows("held", matchingRows(locks, "held").filter((row) => !blocked.has(row.resource)), 10);
   const limit = locks.search
-    ? "Only the beginning of a name is searched in all locks. Other text is searched in the loaded locks."
+    ? "Only the beginning of a name is searched in all locks. Other text is searched in the first locks of each partition."
     : "Only the first locks are loaded. To find any other, search for the beginning of its name.";
   return [
     heading(blocked.size ? "Other held locks" : "Held locks", rows.length > 1 && "by name"),

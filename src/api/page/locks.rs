@@ -29,6 +29,9 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Selection {
     #[serde(default)]
     prefix: String,
+    /// Only held locks whose name, holder or information contains this text.
+    #[serde(default)]
+    text: String,
 }
 
 #[derive(Default, Serialize)]
@@ -66,9 +69,10 @@ pub async fn overview(
     Params(selection): Params<Selection>,
 ) -> Result<Json<Overview>, Problem> {
     let (reader, prefix) = (Reader::new(&entrance), check_prefix(&selection.prefix)?);
+    let text = check_prefix(&selection.text)?.to_lowercase();
     let partitions = stream::iter((0..entrance.partitions()).map(PartitionId));
     let mut replies = partitions
-        .map(|partition| reader.samples(partition, &prefix))
+        .map(|partition| reader.samples(partition, &prefix, &text))
         .buffer_unordered(WEB_REQUESTS_MAX);
     let (mut overview, mut lines) = (Overview::default(), Vec::new());
     while let Some((partition, reply)) = replies.next().await {
@@ -157,6 +161,18 @@ pub async fn details(
     }))
 }
 
+fn contains(Listed { resource, holder, .. }: &Listed, lowercase: &str) -> bool {
+    let all = || {
+        format!(
+            "{resource}\n{}\n{}\n{}",
+            holder.owner,
+            holder.owner.identity(),
+            holder.info.as_str()
+        )
+    };
+    lowercase.is_empty() || all().to_lowercase().contains(lowercase)
+}
+
 /// The list of waiters, and the list of holders.
 fn ranges(prefix: &str) -> [ListRange; 2] {
     [true, false].map(|waiters| ListRange {
@@ -183,22 +199,33 @@ impl<'a> Reader<'a> {
         &self,
         partition: PartitionId,
         prefix: &str,
+        text: &str,
     ) -> (PartitionId, Result<(Sample, Sample), RequestError>) {
         let [waiters, holders] = ranges(prefix);
-        let waiters = self.sample(partition, waiters, WEB_BLOCKED_MAX);
-        let holders = self.sample(partition, holders, WEB_ROWS_MAX);
+        let waiters = self.sample(partition, waiters, "", WEB_BLOCKED_MAX);
+        let holders = self.sample(partition, holders, text, WEB_ROWS_MAX);
         (partition, tokio::try_join!(waiters, holders))
     }
 
-    /// Reads a list until it has more than `count` locks.
-    async fn sample(&self, partition: PartitionId, mut range: ListRange, count: usize) -> Result<Sample, RequestError> {
+    /// Reads a list until it has more than `count` locks that contain `text`.
+    async fn sample(
+        &self,
+        partition: PartitionId,
+        mut range: ListRange,
+        text: &str,
+        count: usize,
+    ) -> Result<Sample, RequestError> {
         let mut sample = Sample::default();
         for _ in 0..WEB_LIST_PARTS_MAX {
             let items = self.part(partition, range.clone()).await?;
             let locks = items.chunk_by(|a, b| a.resource == b.resource);
-            sample
-                .locks
-                .extend(locks.map(|items| (items[0].clone(), items.len() as u64)));
+            let found = |items: &[Listed]| {
+                Some((
+                    items.iter().find(|item| contains(item, text))?.clone(),
+                    items.len() as u64,
+                ))
+            };
+            sample.locks.extend(locks.filter_map(found));
             sample.has_more = !items.is_empty();
             if !sample.has_more || sample.locks.len() > count {
                 break;

@@ -76,9 +76,9 @@ async function readCluster() {
 async function readLocks() {
   if (!state.cluster.user.see.length) return Object.assign(state, { locks: null, details: null });
   const [scope, search, name] = [byId("scope").value, byId("search").value, selectedLock()];
-  const list = (prefix) => call(`page/locks?${new URLSearchParams({ prefix })}`);
+  const list = (prefix, text = "") => call(`page/locks?${new URLSearchParams({ prefix, text })}`);
   const [all, found, details] = await Promise.all([
-    list(scope),
+    list(scope, search),
     search ? list(search.startsWith(scope) ? search : scope + search) : null,
     name && call(`page/lock?${new URLSearchParams({ resource: name })}`).catch((error) => ({ error: error.message })),
   ]);
