@@ -153,6 +153,9 @@ impl Caller for GrpcCaller {
         };
         let mut span = Span::start(parent, Side::Client, RequestKind::of(&request).name());
         span.set("server.address", endpoint);
+        if let Some(resource) = request.resource() {
+            span.set("kapu.resource", resource.as_str());
+        }
         let trace = Some(span.trace());
         let call = trace::call_in(trace, || connection.call(options, request, deadline, timer));
         Box::pin(trace::poll_in(trace, call).inspect(|result| span.end(result)))
