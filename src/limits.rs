@@ -30,11 +30,8 @@ pub const LOCK_DELAY_MS_MAX: u32 = 24 * 60 * 60 * 1000;
 /// The number of fencing tokens that are skipped when a cluster is recovered: more than the lost nodes can have granted
 /// after the last entry that is left.
 pub const TOKENS_SKIPPED: u64 = 1 << 40;
-/// A recovery skips a random multiple of that, up to this factor. So if two nodes of one cluster are recovered by
-/// mistake, they rarely grant the same tokens.
-pub const SUCCESSORS_APART: u64 = 4096;
 /// More grants than a partition can make in a millisecond. See `lock::succession::tokens_skipped`.
-pub const GRANTS_PER_MS_MAX: u64 = 10_000;
+pub const GRANTS_PER_MS_MAX: u64 = 1_000;
 /// The number of revisions of the cluster map that a recovery skips: more than the number of changes in the old cluster
 /// that the recovered node may have missed.
 pub const REVISIONS_SKIPPED: u64 = 1 << 32;

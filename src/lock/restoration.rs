@@ -77,7 +77,7 @@ impl Restoration {
     /// The first token of the new cluster; `None` if too few are left.
     #[must_use]
     pub fn first_token(&self, wall_ms: u64) -> Option<FencingToken> {
-        let first = self.last_token.0.checked_add(tokens_skipped(wall_ms, 0) + 1)?;
+        let first = self.last_token.0.checked_add(tokens_skipped(wall_ms) + 1)?;
         i64::try_from(first).is_ok().then_some(FencingToken(first))
     }
 
@@ -213,7 +213,7 @@ mod tests {
             .first_token(wall_ms)
         };
         for (earlier, later) in [(5, 1_000_000), (1_000_000, 5), (5, 5)] {
-            assert!(first(later, EPOCH_MS + 60_000).unwrap().0 > first(earlier, EPOCH_MS).unwrap().0 + 60 * 1_000_000);
+            assert!(first(later, EPOCH_MS + 60_000).unwrap().0 > first(earlier, EPOCH_MS).unwrap().0 + 60 * 500_000);
         }
         assert_eq!(first(5, 0), Some(FencingToken(6 + limits::TOKENS_SKIPPED)));
         assert_eq!(first(u64::MAX / 2, 0), None);

@@ -11,15 +11,15 @@ use crate::types::FencingToken;
 /// 1 January 2026, in milliseconds since the Unix epoch.
 pub(super) const EPOCH_MS: u64 = 1_767_225_600_000;
 
-/// How many tokens a successor skips. `random` keeps two recoveries at the same time apart, and is zero for a restore.
+/// How many tokens a successor skips.
 ///
-/// The number grows with the wall clock, faster than a cluster grants. So if an operator gives a restored cluster up,
+/// The number grows with the wall clock, faster than a cluster grants. So if an operator gives a successor up,
 /// and restores or recovers the old one again, the tokens still rise. Nothing else depends on that clock.
 #[must_use]
-pub fn tokens_skipped(wall_ms: u64, random: u64) -> u64 {
+pub fn tokens_skipped(wall_ms: u64) -> u64 {
     // A clock that is wrong by centuries must not use the tokens up.
     let passed_ms = wall_ms.saturating_sub(EPOCH_MS).min(1 << 42);
-    passed_ms * limits::GRANTS_PER_MS_MAX + (1 + random % limits::SUCCESSORS_APART) * limits::TOKENS_SKIPPED
+    passed_ms * limits::GRANTS_PER_MS_MAX + limits::TOKENS_SKIPPED
 }
 
 /// What a table does before its first grant.

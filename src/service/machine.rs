@@ -284,7 +284,7 @@ impl StateMachine for LockMachine {
     fn succession(&self, recovery: &Recovery) -> Option<Bytes> {
         Some(lock::encode_succession(&Succession {
             first_token: FencingToken(0),
-            tokens_skipped: tokens_skipped(recovery.wall_ms, recovery.cluster.0),
+            tokens_skipped: tokens_skipped(recovery.wall_ms),
             pause_ms: millis(recovery.pause),
             ends_pause: recovery.ends_pause,
             ends_sessions: recovery.level >= FeatureLevel::SUCCESSORS,
