@@ -157,12 +157,11 @@ impl BackupArgs {
 
     /// Nodes that have lost their disks may found an empty cluster. Its backup must not replace the last good one.
     fn check_old_file(&self, status: &NodeStatus) -> Result<(), Failure> {
-        if !self.overwrite || self.file == Path::new("-") || !self.file.exists() {
+        if !self.overwrite || self.file == Path::new("-") || !self.file.metadata().is_ok_and(|old| old.len() > 0) {
             return Ok(());
         }
-        let old = read_file(&self.file)
-            .ok()
-            .and_then(|old| BackupDecoder::open(&old.into()).ok());
+        let old = read_file(&self.file).map_err(|error| self.cannot_write(&error))?;
+        let old = BackupDecoder::open(&old.into()).ok();
         let (file, cluster) = (self.file.display(), status.cluster_id);
         match old.map(|(header, _)| header.status.cluster_id) {
             Some(old) if old == cluster || status.predecessors.contains(&old) => Ok(()),

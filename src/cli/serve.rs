@@ -136,7 +136,7 @@ async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> 
         Box::pin(announcing.announce(config.node.client_address.clone())),
     );
     TokioSpawn.spawn("leaders", Box::pin(leaders::report(node.handle())));
-    let rivals = rivals::check_at_start(node.handle().brief_status(), &config.data_dir, credentials.clone());
+    let rivals = rivals::watch(node.handle(), &config.data_dir, credentials.clone());
     let result = tokio::select! {
         biased;
         failure = node.failed() => ended(failure),

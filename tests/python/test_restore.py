@@ -35,7 +35,7 @@ def test_a_second_restored_node_ends_and_the_first_shows_its_pause(tmp_path):
         for machine in tmp_path, tmp_path / "other":
             kapu("restore", file, "--pause=1h", "--data-dir", machine / "1")
         cluster.heal()
+        assert "no locks are granted" in kapu("status", "--check", "--endpoints", node.address, code=1)
         second = Node(tmp_path / "other", 1, [])
         second.start()
         assert second.process.wait(TIMEOUT) == 78
-        assert "no locks are granted" in kapu("status", "--check", "--endpoints", node.address, code=1)

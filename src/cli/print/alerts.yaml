@@ -18,7 +18,14 @@ groups:
           summary: "{{ $value }} partitions of {{ $labels.job }} have no leader. Their locks cannot be taken or renewed."
           description: "`kapu status` names the nodes to start. Use `kapu recover` only if their disks are lost."
 
-      - alert: KapuOtherCluster
+      - alert: KapuSeveralClusters
+        expr: count by (job) (count by (job, cluster_id) (kapu_node_info{cluster_id!~"0+"})) > 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The nodes of {{ $labels.job }} belong to {{ $value }} clusters, which may grant the same locks."
+          description: "Stop all but one cluster. `kapu status` shows the id for each endpoint."
+
+      - alert: KapuClusterIdChanged
         expr: count by (job) (count by (job, cluster_id) (max_over_time(kapu_node_info{cluster_id!~"0+"}[1d]))) > 1
         labels: {severity: critical}
         annotations:

@@ -1,21 +1,25 @@
 //! Looks for another cluster with the same name at the addresses of the old nodes. It would grant the same locks.
 //!
 //! That may be the old cluster, an empty one that its nodes have founded, or a second restored one. An operator may
-//! restore on all machines before any of them runs, so a restored node looks again at its first start.
+//! restore on all machines before any of them runs, so a restored node looks again while it is alone.
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
+use std::time::Duration;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::recover::check_stopped;
 use crate::client::Client;
+use crate::clock::{Clock as _, SystemClock};
+use crate::node::NodeHandle;
 use crate::security::Credentials;
 use crate::status::NodeStatus;
 use crate::types::ClusterId;
 
-/// The file in a restored data directory with the addresses, until the first start.
+/// The file in a restored data directory with the addresses.
 const OLD_NODES: &str = "old-nodes";
+const CHECK_EVERY: Duration = Duration::from_secs(5);
 
 fn is_rival(name: &str, found: &NodeStatus) -> bool {
     found.cluster == name && found.cluster_id != ClusterId::default()
@@ -65,24 +69,35 @@ pub fn remember(old: &NodeStatus, data_dir: &Path) -> Result<(), Failure> {
         })
 }
 
-/// Call this when the node `own` listens, so that two nodes that start together cannot both miss the other.
-pub async fn check_at_start(own: NodeStatus, data_dir: &Path, credentials: Credentials) -> Result<(), Failure> {
+/// Looks for rivals until another node has joined this one. Call this when the node listens, so that two nodes that
+/// start together cannot both miss the other.
+///
+/// # Errors
+/// If a rival is found at the start or during the pause. Later, clients may depend on this node, so it only logs.
+pub async fn watch(node: NodeHandle, data_dir: &Path, credentials: Credentials) -> Result<(), Failure> {
     let file = data_dir.join(OLD_NODES);
     let addresses = fs::read_to_string(&file).unwrap_or_default();
     if addresses.trim().is_empty() {
         return Ok(());
     }
     let client = Client::connect_with(addresses.split_whitespace(), credentials).await?;
-    for (address, found) in client.administrator().status().await {
-        if found.is_ok_and(|found| is_rival(&own.cluster, &found) && found.cluster_id != own.cluster_id) {
+    for round in (0_u64..).take_while(|_| node.map().nodes.len() <= 1) {
+        let (mut replies, own) = (client.administrator().status().await.into_iter(), node.status());
+        let is_other = |found: &NodeStatus| is_rival(&own.cluster, found) && found.cluster_id != own.cluster_id;
+        if let Some((address, _)) = replies.find(|(_, found)| found.as_ref().is_ok_and(is_other)) {
             let why = format!(
-                "this node was restored, but another cluster with its name runs at {address}, and both would grant the same locks. Keep only one of them. \
-                 Add all other machines to it with empty data directories and --join"
+                "this node was restored, but another cluster with its name runs at {address}, and both may grant the same locks. Keep only one, and \
+                 add all other machines to it with empty data directories and --join. If that cluster has other clients, delete {}",
+                file.display()
             );
-            return Err(Failure::new(Exit::DiskRefused, why));
+            if round == 0 || own.pause_seconds() > 0 {
+                return Err(Failure::new(Exit::DiskRefused, why));
+            }
+            tracing::error!("{why}");
         }
+        SystemClock.sleep(CHECK_EVERY).await;
     }
-    // If the file stays, the next start looks again.
+    // If the file stays, the next start deletes it.
     drop(fs::remove_file(file));
     Ok(())
 }
