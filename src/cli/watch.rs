@@ -74,7 +74,7 @@ pub async fn run(args: WatchArgs, client: &Client, output: Output) -> Result<Exi
         let event = match event {
             Err(ClientError::Compacted) if watch.has_begun() => {
                 note(
-                    "some events may be missing here: this watch was interrupted for ten minutes, a node was restarted a short time ago, or there were \
+                    "some events may be missing here: this watch was interrupted for ten minutes, a node was restarted or restored a short time ago, or there were \
                      too many",
                 );
                 continue;
