@@ -154,6 +154,8 @@ async fn change_leaders(cluster: &Cluster, options: &Options) {
         }
     }
     cluster.healthy().for_each(|node| cluster.crash(node));
+    // Otherwise the last transfer could reach a new process, whose leadership would then stay.
+    true_sleep(Duration::from_millis(10)).await;
     cluster.healthy().for_each(|node| cluster.start(node));
 }
 

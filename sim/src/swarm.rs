@@ -36,8 +36,10 @@ pub const FAILED: &str = "target/failed";
 const SOMETIMES_SEEDS_MIN: u64 = 50;
 /// Outside of a terminal, a sweep reports its progress after each of this many seeds.
 const PROGRESS_SEEDS: u64 = 20;
-/// At most one of this many runs may be vacuous.
+/// At most one of this many runs may be vacuous,
 const VACUOUS_SHARE: u64 = 10;
+/// and this many more. About 4 % of all seeds are, so one in 30 sweeps of 20 new seeds would fail by chance.
+const VACUOUS_BY_CHANCE: u64 = 3;
 
 /// `cargo sim swarm`
 #[derive(Clone, Debug, clap::Args)]
@@ -246,7 +248,7 @@ impl Tally {
     /// Whether too many runs were vacuous.
     #[must_use]
     pub const fn is_vacuous(&self) -> bool {
-        self.vacuous * VACUOUS_SHARE > self.runs || self.runs == 0
+        self.vacuous > self.runs / VACUOUS_SHARE + VACUOUS_BY_CHANCE || self.vacuous == self.runs
     }
 
     /// Whether no run failed and no event is missing.
@@ -388,8 +390,8 @@ mod tests {
     #[test]
     fn a_sweep_with_too_many_vacuous_runs_fails() {
         assert!(!tally([]).is_clean());
-        assert!(!tally((0..9).map(|seed| run(seed, if seed == 0 { "vacuous" } else { "pass" }, &[]))).is_clean());
-        assert!(tally((0..10).map(|seed| run(seed, if seed == 0 { "vacuous" } else { "pass" }, &[]))).is_clean());
+        assert!(!tally((0..9).map(|seed| run(seed, if seed < 4 { "vacuous" } else { "pass" }, &[]))).is_clean());
+        assert!(tally((0..10).map(|seed| run(seed, if seed < 4 { "vacuous" } else { "pass" }, &[]))).is_clean());
     }
 
     #[test]
