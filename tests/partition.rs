@@ -229,6 +229,24 @@ fn log_time_follows_the_monotonic_clock_and_goes_on_at_the_next_leader() {
     );
 }
 
+/// Symptom: an election prolonged all leases by its duration (seed 1188).
+/// Cause: time counted from when the last stamp was applied, and only the next leader had committed that entry.
+#[test]
+fn log_time_counts_from_the_arrival_of_an_entry_that_is_applied_later() {
+    let mut replicas = replicas();
+    replicas.elect(0);
+    replicas.node(0).propose("a");
+    replicas.settle();
+    let then = replicas.node(0).log_time();
+    (1..3).for_each(|follower| replicas.node(follower).now += Duration::from_secs(19));
+    replicas.node(0).hand_over();
+    replicas.settle();
+    let second = replicas.leader();
+    replicas.node(second).propose("b");
+    replicas.settle();
+    assert_eq!(replicas.node(second).log_time(), then + 19_000);
+}
+
 #[test]
 fn hybrid_time_grows_along_the_log_though_the_next_leader_is_an_hour_behind() {
     let mut replicas = replicas();

@@ -113,6 +113,8 @@ pub struct Core {
     /// Entries up to here were on the disk at the start and have not been replaced, so their stamps are older than
     /// `began`.
     recovered: Index,
+    /// The monotonic time at which the log last got an entry with a stamp. All its stamps are older.
+    stamp_arrived: Duration,
     /// The hybrid time of the last applied entry that has one. For display only.
     hlc: Option<Hlc>,
     saved: StateMark,
@@ -162,6 +164,7 @@ impl Core {
             anchor: Index(0),
             began: None,
             recovered,
+            stamp_arrived: Duration::ZERO,
             hlc: mark.hlc,
             saved: mark,
             keeping: Keeping::default(),
@@ -404,6 +407,9 @@ impl Core {
         }
         if let Some(persist) = &persist {
             self.note_replaced(persist);
+            if persist.entries.iter().any(applying::has_stamp) {
+                self.stamp_arrived = now.monotonic;
+            }
         }
         effects.persist.extend(persist);
         effects.send.append(&mut send);

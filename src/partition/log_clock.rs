@@ -1,7 +1,7 @@
 //! Log time, which measures leases, and hybrid time.
 //!
 //! The leader stamps entries with log time. Each replica measures on its own monotonic clock how much time has passed
-//! since it applied the last stamp, and continues from there when it becomes leader ([`Passed`]). So a jump of a wall
+//! since it got the last stamp, and continues from there when it becomes leader ([`Passed`]). So a jump of a wall
 //! clock does not end a lease, and a change of leader does not extend one. Only the drift between the monotonic clocks
 //! of two nodes has an effect.
 //!
@@ -28,7 +28,7 @@ pub struct Now {
 
 /// The time that has passed since the last applied stamp.
 ///
-/// A stamp is applied after it was created. So the stamp plus the time since then is never ahead of the log time of the
+/// A stamp arrives after it was created. So the stamp plus the time since then is never ahead of the log time of the
 /// leader, and a new leader that continues from there ends no lease too early. Each stamp restarts the measurement,
 /// even if the sum was already greater: the leases of that entry are measured from its stamp.
 #[derive(Clone, Copy, Debug, Default)]

@@ -8,6 +8,10 @@ use crate::partition::observer::Applied;
 use crate::raft::{Entry, Position, is_membership};
 use crate::wire::batch::{self, Batch};
 
+pub(super) fn has_stamp(entry: &Entry) -> bool {
+    !entry.payload.is_empty() && !is_membership(&entry.payload)
+}
+
 impl Core {
     /// Applies the next entry, and returns its hybrid time, if it has one.
     pub(super) fn apply(
@@ -28,7 +32,7 @@ impl Core {
             index: entry.index,
         };
         self.watches.applied(self.applied);
-        if entry.payload.is_empty() || is_membership(&entry.payload) {
+        if !has_stamp(entry) {
             return Ok(None);
         }
         let batch = batch::decode_batch(&entry.payload).map_err(|error| {
@@ -40,7 +44,8 @@ impl Core {
         self.log_time = self.log_time.max(batch.log_time);
         self.passed = match self.began {
             Some(began) if entry.index <= self.recovered => Passed::since(began),
-            _ => Passed::default(),
+            // It may be applied much later than it arrived, after an election.
+            _ => Passed::since(self.stamp_arrived),
         };
         self.hlc = self.hlc.max(batch.hlc);
         let mut out = match callers.is_empty() && !self.pending.has_unanswered() {

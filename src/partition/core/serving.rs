@@ -139,7 +139,7 @@ impl Core {
     }
 
     /// Proposes a stamp at the start of a term while leases are held. The log time of a new leader may be behind that
-    /// of other replicas, because it applied the last stamp later. Without a new stamp, it could report a longer
+    /// of other replicas, because it got the last stamp later. Without a new stamp, it could report a longer
     /// remaining lease than the next leader would grant.
     pub(super) fn anchor_time(&mut self, now: Now) {
         if self.machine.next_deadline().is_some() {
