@@ -16,13 +16,17 @@ pub const IDENTITY_BYTES_MAX: usize = 64;
 pub const INFO_BYTES_MAX: usize = 4 * 1024;
 /// The maximum number of holders of one lock. If it is reached, further ones wait in its line.
 pub const PERMITS_MAX: u32 = 1024;
-/// The number of holds and waiters of a session from which the leader refuses more, because one renewal changes all of
-/// them. Requests that are not applied yet do not count.
+/// The highest number of holds and waiters of a session from which the leader refuses more, because one renewal changes
+/// all of them. Requests that are not applied yet do not count.
 pub const SESSION_LOCKS_MAX: usize = 4 * 1024;
 /// The minimum lock lease, in milliseconds.
 pub const TTL_MS_MIN: u64 = 1;
 /// The maximum lock lease, in milliseconds: 24 hours.
 pub const TTL_MS_MAX: u64 = 24 * 60 * 60 * 1000;
+
+/// The maximum lease of a place in a line that the client library requests, in milliseconds. A waiter that is killed
+/// blocks the others for at most this time. It equals the default lease, which then needs no further request.
+pub const WAITER_TTL_MS_MAX: u64 = 30_000;
 
 /// The maximum time for which a lock stays closed after a loss, in milliseconds: 24 hours.
 pub const LOCK_DELAY_MS_MAX: u32 = 24 * 60 * 60 * 1000;

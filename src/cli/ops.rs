@@ -201,7 +201,7 @@ async fn take(client: &Client, wanted: Acquire, place: AcquisitionId, wait: Dura
                 outcome => outcome,
             };
         }
-        let outcome = client.request_in_line(waiting.clone(), left).await;
+        let outcome = client.request_in_line(&waiting, left).await;
         match &outcome {
             Ok(Outcome::Waiting { .. }) => {}
             Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => SystemClock.sleep(BUSY_PAUSE.min(left)).await,
@@ -226,7 +226,7 @@ pub async fn force_release(args: ForceReleaseArgs, client: &Client, output: Outp
     let outcome = client.force(args.name.clone(), token, args.skip_delay).await?;
     if outcome == Outcome::InvalidOwner {
         note(format_args!(
-            "the hold with token {} has ended; see who holds the lock now with `kapu get {}`",
+            "nothing was released: no hold has the token {}. `kapu get {}` shows the holder and its token",
             args.token, args.name
         ));
     }

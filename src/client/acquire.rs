@@ -20,7 +20,6 @@ use super::retry::Backoff;
 use crate::clock::millis;
 use crate::lock::{Acquire, Command, HoldId, Holder, Outcome, Request};
 use crate::types::{self, FencingToken, Info, Owner, Permits, Resource};
-use crate::wire::timeout_for_wait;
 
 const TTL_DEFAULT: Duration = Duration::from_secs(30);
 /// The pauses after a busy reply, and while the cluster is not reachable.
@@ -31,11 +30,9 @@ const BUSY_PAUSE_MAX: Duration = Duration::from_millis(250);
 const FIRST_WAIT: Duration = Duration::from_secs(1);
 /// The maximum for later requests. If a node hangs, its waiters ask another one after a third more than this time. The
 /// time is random, so that the waiters of a lock do not ask at the same moment.
-const WAIT_MAX: Duration = Duration::from_secs(4);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(4);
 /// How long to try to leave the line before the program learns that it does not have the lock.
 const LEAVE_MAX: Duration = Duration::from_secs(1);
-/// The minimum timeout of a request that waits, also if the lease is shorter.
-const WAIT_MIN: Duration = Duration::from_millis(100);
 
 /// Why an acquisition does not have the lock yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -183,8 +180,8 @@ impl LockBuilder {
     /// [`Duration::MAX`]: no limit.
     ///
     /// The waiters of a lock get it in the order in which they came. A client that cannot reach the cluster for the
-    /// duration of the lease loses its place, and goes to the end of the line. If the cluster is not reachable, the
-    /// last attempt may take the client's timeout in addition.
+    /// duration of the lease, or for 30 s, loses its place, and goes to the end of the line. If the cluster is not
+    /// reachable, the last attempt may take the client's timeout in addition.
     pub fn wait(mut self, wait: Duration) -> Self {
         self.wait = wait;
         self
@@ -335,7 +332,7 @@ impl Acquisition {
                 Duration::ZERO => left,
                 left => self.client.pause(&mut waits).min(left),
             };
-            let answer = match self.request(wait, left).await {
+            let answer = match self.request_and_confirm(wait, left).await {
                 Err(error @ ClientError::Full(_)) if !left.is_zero() => {
                     self.pause_after(error, &mut waits, deadline).await;
                     continue;
@@ -355,11 +352,15 @@ impl Acquisition {
                     let lease = Lease::granted(answer.sent, expires_in_ms);
                     return Ok(Some(self.hold(fencing_token, slot, lease).await));
                 }
-                Outcome::Busy(_) | Outcome::Paused { .. } | Outcome::Waiting { .. } if left.is_zero() => {
-                    return Ok(None);
-                }
+                Outcome::Waiting { .. } if left.is_zero() => return Ok(None),
                 Outcome::Waiting { ahead, holder } => self.report(&Waiting::InLine { ahead, holder }),
-                Outcome::Busy(_) | Outcome::Paused { .. } => self.pause(&mut backoff, deadline).await,
+                // The last two mean that the hold ended before it was confirmed.
+                Outcome::Busy(_) | Outcome::Paused { .. } | Outcome::LockDoesNotExist | Outcome::InvalidOwner => {
+                    if left.is_zero() {
+                        return Ok(None);
+                    }
+                    self.pause(&mut backoff, deadline).await;
+                }
                 outcome => return Err(ClientError::unexpected(&outcome)),
             }
         }
@@ -408,16 +409,19 @@ impl Acquisition {
             },
             lease,
         );
-        // A lock delay begins to apply with the first extend. And a lock without renewal may have waited for a part of
-        // its lease. If this fails, the guard has the rest.
-        let is_late = !self.is_renewed && self.client.now() >= lease.renew_at(ttl);
-        if is_late || self.wanted.lock_delay_ms > 0 {
+        // A lock without renewal may have waited for a part of its lease. If this fails, the guard has the rest.
+        if !self.is_renewed && self.client.now() >= lease.renew_at(ttl) {
             let _ = guard.extend().await;
         }
         if self.is_renewed {
             guard.start_renewal();
         }
         guard
+    }
+
+    async fn request_and_confirm(&mut self, wait: Duration, left: Duration) -> Result<Answer, ClientError> {
+        let answer = self.request(wait, left).await?;
+        self.client.confirm(&self.wanted, answer).await
     }
 
     /// One request, which may need several attempts, and may take `wait` if the lock is held. It ends soon after
@@ -440,24 +444,6 @@ impl Acquisition {
             Err(error) => doubt_before || !error.is_definite(),
         };
         answer
-    }
-}
-
-impl Client {
-    /// Requests a lock, and waits in its line for about `wait`. To keep the place, the caller must repeat this before
-    /// the ttl is over. The attempts end soon after `left`.
-    async fn perform_in_line(&self, wanted: Acquire, wait: Duration, left: Duration) -> Result<Answer, ClientError> {
-        // The node replies after three quarters of the timeout. The place is lost after the ttl.
-        let timeout = timeout_for_wait(wait).min(Duration::from_millis(wanted.ttl_ms) / 3);
-        let request = Request::from(wanted.waiting());
-        let limit = timeout_for_wait(left).max(WAIT_MIN);
-        self.perform_waiting(&request, timeout.max(WAIT_MIN), limit).await
-    }
-
-    /// The same, for at most a few seconds. Another node is asked if one hangs.
-    #[cfg(feature = "cli")]
-    pub(crate) async fn request_in_line(&self, wanted: Acquire, wait: Duration) -> Result<Outcome, ClientError> {
-        Ok(self.perform_in_line(wanted, wait.min(WAIT_MAX), wait).await?.outcome)
     }
 }
 

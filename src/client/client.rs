@@ -7,6 +7,7 @@
 mod cleanup;
 mod finding;
 mod guarded;
+mod line;
 mod listing;
 mod members;
 
@@ -214,6 +215,12 @@ impl Client {
     /// Returns a builder for a lock.
     pub fn lock(&self, name: &str) -> LockBuilder {
         LockBuilder::new(self.clone(), name)
+    }
+
+    /// A lock that elects a leader: it waits without a time limit, and [`Client::observe`] shows `info`, such as the
+    /// address of this program. The leader resigns with [`LockGuard::release`](super::LockGuard::release).
+    pub fn campaign(&self, name: &str, info: impl Into<String>) -> LockBuilder {
+        self.lock(name).wait(Duration::MAX).info(info)
     }
 
     /// Returns a builder for several locks, which are acquired all or none.

@@ -38,11 +38,13 @@ impl ReentrantLock {
     }
 
     /// Acquires the lock, or joins a task that has it. While one task waits for the lock, the others wait for that
-    /// task.
+    /// task. That counts towards their own wait.
     ///
     /// # Errors
     /// As [`LockBuilder::acquire`].
     pub async fn acquire(&self) -> Result<Option<ReentrantGuard>, ClientError> {
+        let client = self.lock.client();
+        let deadline = client.now().saturating_add(self.lock.waits());
         let mut held = self.held.lock().await;
         let earlier = held.take();
         let joined = earlier.as_ref().and_then(Weak::upgrade).filter(|guard| guard.is_held());
@@ -51,9 +53,8 @@ impl ReentrantLock {
             None => {
                 // The last guard may have been dropped a moment ago, and frees the lock in the background.
                 let least = earlier.map_or(Duration::ZERO, |_| OWN_RELEASE_MAX);
-                let lock = self.lock.clone();
-                let wait = lock.waits().max(least);
-                lock.wait(wait).acquire().await?.map(Arc::new)
+                let wait = deadline.saturating_sub(client.now()).max(least);
+                self.lock.clone().wait(wait).acquire().await?.map(Arc::new)
             }
         };
         *held = guard.as_ref().map(Arc::downgrade);

@@ -268,3 +268,50 @@ fn an_acquisition_that_may_have_the_lock_does_not_end_with_a_definite_error() {
     let error = acquire(&mut executor, lock).map(|_| ()).unwrap_err();
     assert!(matches!(error, ClientError::Unknown { .. }), "{error}");
 }
+
+/// Symptom: a waiter with a lease of a day was killed. It got the lock, and blocked all others for that day.
+#[test]
+fn a_place_in_the_line_has_a_short_lease_and_the_hold_has_the_whole_one() {
+    let (mut executor, cluster, client) = setup();
+    cluster.apply(&try_lock("a", "other", 70_000));
+    let day = Duration::from_hours(24);
+    let guard = acquire(&mut executor, client.lock("a").ttl(day).wait(day));
+    assert!(guard.unwrap().unwrap().expires_in() > day / 24 * 23);
+    for (_, request) in &cluster.lock().attempts {
+        assert!(!matches!(request, Request::Command(Command::Lock(wanted)) if wanted.ttl_ms > 30_000));
+    }
+}
+
+/// Symptom: the extend that confirms a hold failed, and the program worked without its lock delay.
+#[test]
+fn a_lock_with_a_delay_is_not_used_before_the_delay_applies() {
+    let (mut executor, cluster, client) = setup();
+    cluster.lock().latency = ms(10);
+    let (world, state) = (executor.world.clone(), cluster.clone());
+    let fail_after_the_grant = async move {
+        while state.holder("a").is_none() {
+            world.sleep(ms(1)).await;
+        }
+        state.lock().leaders = vec![None];
+    };
+    executor.world.spawn("fault", Box::pin(fail_after_the_grant));
+    let acquired = acquire(&mut executor, client.lock("a").lock_delay(ms(60_000)));
+    assert!(cluster.holder("a").is_some());
+    assert!(matches!(acquired, Err(ClientError::Unknown { .. })), "{acquired:?}");
+}
+
+#[test]
+fn a_candidate_waits_until_the_leader_resigns() {
+    let (mut executor, _, client) = setup();
+    let leader = acquire(&mut executor, client.campaign("a", "first")).unwrap().unwrap();
+    let world = executor.world.clone();
+    let resign = async move {
+        world.sleep(ms(100_000)).await;
+        leader.release().await.unwrap();
+    };
+    executor.world.spawn("resign", Box::pin(resign));
+    let _next = acquire(&mut executor, client.campaign("a", "second")).unwrap().unwrap();
+    assert!(executor.world.now() >= ms(100_000));
+    let holder = executor.block_on(async move { client.holder("a").await });
+    assert_eq!(holder.unwrap().unwrap().info.as_str(), "second");
+}

@@ -146,6 +146,17 @@ fn one_program_may_take_a_reentrant_lock_again() {
     assert!(third.is_some_and(|guard| guard.is_held()));
 }
 
+/// Symptom: each task began its wait only after the task before it had given up.
+#[test]
+fn the_tasks_of_a_reentrant_lock_wait_at_the_same_time() {
+    let (mut executor, cluster, client) = setup();
+    cluster.apply(&try_lock("a", "other", 60_000));
+    let lock = client.lock("a").wait(ms(1000)).reentrant();
+    let all = async move { futures_util::future::join_all((0..5).map(|_| lock.acquire())).await };
+    assert!(executor.block_on(all).iter().all(|result| matches!(result, Ok(None))));
+    assert!(executor.world.now() < ms(1200), "{:?}", executor.world.now());
+}
+
 #[test]
 fn a_holder_learns_who_waits_and_that_renewals_fail() {
     let (mut executor, cluster, client) = setup();

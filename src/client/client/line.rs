@@ -1,0 +1,70 @@
+//! The single requests of an acquisition: for a place in a line, and for the confirmation of a grant.
+
+use std::time::Duration;
+
+use super::{Answer, Client};
+use crate::client::ClientError;
+use crate::limits::WAITER_TTL_MS_MAX;
+use crate::lock::{Acquire, Command, HoldId, Outcome, Request};
+use crate::wire::timeout_for_wait;
+
+/// The minimum timeout of a request that waits, also if the lease is shorter.
+const WAIT_MIN: Duration = Duration::from_millis(100);
+
+impl Client {
+    /// Requests a lock, and waits in its line for about `wait`. To keep the place, the caller must repeat this before
+    /// the ttl is over. The attempts end soon after `left`. A grant needs [`Client::confirm`].
+    pub(in crate::client) async fn perform_in_line(
+        &self,
+        mut wanted: Acquire,
+        wait: Duration,
+        left: Duration,
+    ) -> Result<Answer, ClientError> {
+        wanted.ttl_ms = wanted.ttl_ms.min(WAITER_TTL_MS_MAX);
+        // The node replies after three quarters of the timeout. The place is lost after the ttl.
+        let timeout = timeout_for_wait(wait).min(Duration::from_millis(wanted.ttl_ms) / 3);
+        let request = Request::from(wanted.waiting());
+        let limit = timeout_for_wait(left).max(WAIT_MIN);
+        self.perform_waiting(&request, timeout.max(WAIT_MIN), limit).await
+    }
+
+    /// Extends a new hold if it has only the short lease of a waiter, or if it has a lock delay, which applies from the
+    /// first extend on. Returns the grant with the new lease, or the refusal of the extend. Other answers stay.
+    pub(in crate::client) async fn confirm(&self, wanted: &Acquire, answer: Answer) -> Result<Answer, ClientError> {
+        let Outcome::Locked {
+            fencing_token,
+            expires_in_ms,
+            slot,
+        } = answer.outcome
+        else {
+            return Ok(answer);
+        };
+        if expires_in_ms >= wanted.ttl_ms && wanted.lock_delay_ms == 0 {
+            return Ok(answer);
+        }
+        let extend = Request::Command(Command::Extend {
+            resource: wanted.resource.clone(),
+            owner: wanted.owner.clone(),
+            ttl_ms: wanted.ttl_ms,
+            hold: HoldId::Token(fencing_token),
+            is_final: false,
+        });
+        let mut answer = self.perform(&extend, self.timeout()).await?;
+        if let Outcome::Extended { expires_in_ms, .. } = answer.outcome {
+            answer.outcome = Outcome::Locked {
+                fencing_token,
+                expires_in_ms,
+                slot,
+            };
+        }
+        Ok(answer)
+    }
+
+    /// Waits in the line for at most a few seconds, and confirms a grant. Another node is asked if one hangs.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn request_in_line(&self, wanted: &Acquire, wait: Duration) -> Result<Outcome, ClientError> {
+        let attempt = wait.min(crate::client::acquire::WAIT_MAX);
+        let answer = self.perform_in_line(wanted.clone(), attempt, wait).await?;
+        Ok(self.confirm(wanted, answer).await?.outcome)
+    }
+}
