@@ -6,8 +6,8 @@
 //! until the lock is lost, a watcher process ends the group ([`helper`]).
 //!
 //! Two things are not supported on purpose. When the command ends by itself, `kapu` does not wait for the background
-//! processes that it leaves behind. And a process that leaves the group, like a job of an interactive shell, receives
-//! no signals.
+//! processes that it leaves behind. And a daemon is not found: a process that has left the group, and whose parent has
+//! ended.
 
 mod group;
 pub mod helper;
@@ -30,7 +30,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
 use crate::cli::signals::{Stop, received};
 use crate::clock::{Clock, SystemClock};
-use group::Group;
+use group::{Group, Groups};
 pub use helper::Lease;
 use terminal::Terminal;
 
@@ -50,6 +50,8 @@ pub enum Change {
 pub struct Child {
     process: tokio::process::Child,
     group: Group,
+    /// `group`, and those that must end with it.
+    groups: Groups,
     /// The launcher writes here if it cannot become the command.
     failure: Option<(PipeReader, PipeWriter)>,
     /// Ends the group if this process is killed.
@@ -101,9 +103,11 @@ impl Child {
             .spawn()
             .map_err(|error| Failure::new(Exit::No, format_args!("cannot start a process: {error}")))?;
         let pid = process.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+        let group = Group::new(pid.expect("a child that was just started has an id"));
         Ok(Self {
             process,
-            group: Group::new(pid.expect("a child that was just started has an id")),
+            group,
+            groups: Groups::new(group),
             failure: None,
             watcher: None,
             lease: None,
@@ -227,46 +231,45 @@ impl Child {
     }
 
     /// Sends a signal that `kapu` received to the command.
-    pub fn forward(&self, stop: Stop) {
+    pub fn forward(&mut self, stop: Stop) {
+        self.groups.search();
         self.group.signal(stop.signal());
     }
 
-    /// Waits until the command and its group have ended, and kills them after `grace`. Processes of other users cannot
-    /// be killed, so it waits for their end.
+    /// After [`Child::forward`]: asks the groups that the command has started to stop, too. Waits until all processes
+    /// have ended, and kills them after `grace`. Processes of other users cannot be killed, so it waits for their end.
     pub async fn end_within(&mut self, grace: Duration) -> Exit {
-        let group = self.group;
-        {
-            let ended = async {
-                // A process belongs to its group until its parent has waited for it.
-                let _ = self.process.wait().await;
-                group.ended().await;
-            };
-            tokio::pin!(ended);
-            tokio::select! {
-                biased;
-                () = &mut ended => {}
-                () = SystemClock.sleep(grace) => {
-                    group.signal(Signal::KILL);
-                    // What was killed needs a moment to end.
-                    tokio::select! {
-                        biased;
-                        () = ended => {}
-                        () = SystemClock.sleep(KILL_TIME) => {}
-                    }
-                }
-            }
+        self.groups.terminate_started();
+        if !self.ends_within(grace).await {
+            self.groups.kill();
+            // What was killed needs a moment to end.
+            self.ends_within(KILL_TIME).await;
         }
-        if group.is_beyond_reach() {
+        if self.groups.is_beyond_reach() {
             note("the command has processes of another user, which cannot be stopped; waiting until they end");
             // Until then, the command belongs to its group, even if it has ended.
             let _ = self.process.wait().await;
-            while group.is_beyond_reach() {
+            while self.groups.is_beyond_reach() {
                 SystemClock.sleep(KILL_TIME).await;
             }
         }
         let exit = self.process.wait().await.map_or(Exit::No, exit_of);
         self.release();
         exit
+    }
+
+    /// Whether all processes end within `time`.
+    async fn ends_within(&mut self, time: Duration) -> bool {
+        let ended = async {
+            // A process belongs to its group until its parent has waited for it.
+            let _ = self.process.wait().await;
+            self.groups.ended().await;
+        };
+        tokio::select! {
+            biased;
+            () = ended => true,
+            () = SystemClock.sleep(time) => false,
+        }
     }
 
     /// Sends SIGINT to the other processes of this group, such as a script, after Ctrl-C has ended the command: the

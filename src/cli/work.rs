@@ -158,6 +158,10 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
                         guards.cancel_at_least();
                     }
                     child.share_interrupt(exit);
+                    // A signal may have ended only a shell, and not the work below it.
+                    if matches!(exit, Exit::Signal(_)) && guards.is_held() {
+                        end(&mut child, grace).await;
+                    }
                     if guards.is_held() {
                         return Ok(exit);
                     }

@@ -1,5 +1,6 @@
-//! A process group: the command and its child processes, except those that left the group.
+//! The process groups of a command: its own, and those that its processes have started.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rustix::io::Errno;
@@ -36,25 +37,88 @@ impl Group {
         }
     }
 
-    /// Waits until all processes of the group have ended.
-    pub async fn ended(self) {
-        while !matches!(test_kill_process_group(self.0), Err(Errno::SRCH)) {
+    fn has_ended(self) -> bool {
+        matches!(test_kill_process_group(self.0), Err(Errno::SRCH))
+    }
+}
+
+/// The group of a command, and the groups that its processes have started, as `timeout` does.
+///
+/// These are found in `/proc`, through their parents. So search before a signal ends a parent.
+#[derive(Clone, Debug)]
+pub struct Groups {
+    own: Group,
+    started: Vec<Group>,
+}
+
+impl Groups {
+    /// Only the group of the command, until the first search.
+    pub const fn new(own: Group) -> Self {
+        let started = Vec::new();
+        Self { own, started }
+    }
+
+    fn all(&self) -> impl Iterator<Item = Group> {
+        [self.own].into_iter().chain(self.started.iter().copied())
+    }
+
+    /// Adds new groups, and forgets those that have ended, because their ids may be used again.
+    pub fn search(&mut self) {
+        let processes = processes();
+        let group_of = |pid| processes.get(&pid).map(|process| process.group);
+        self.started.retain(|group| !group.has_ended());
+        while let Some(new) = processes.iter().find_map(|(pid, &Process { parent, group })| {
+            let is_new = group.0.as_raw_pid() == *pid && self.all().all(|known| known != group);
+            (is_new && self.all().any(|known| Some(known) == group_of(parent))).then_some(group)
+        }) {
+            self.started.push(new);
+        }
+    }
+
+    /// Sends SIGTERM to the groups that the command has started.
+    pub fn terminate_started(&self) {
+        self.started.iter().for_each(|group| group.signal(Signal::TERM));
+    }
+
+    /// Kills all processes.
+    pub fn kill(&mut self) {
+        self.search();
+        self.all().for_each(|group| group.signal(Signal::KILL));
+    }
+
+    /// Waits until all processes have ended.
+    pub async fn ended(&self) {
+        while !self.all().all(Group::has_ended) {
             SystemClock.sleep(POLL).await;
         }
     }
 
-    /// Whether only processes of other users are left, such as those that `sudo` has started. Signals do not reach
-    /// them.
-    pub fn is_beyond_reach(self) -> bool {
-        matches!(test_kill_process_group(self.0), Err(Errno::PERM))
+    /// Whether a group has only processes of other users left, such as those that `sudo` has started. Signals do not
+    /// reach them.
+    pub fn is_beyond_reach(&self) -> bool {
+        self.all()
+            .any(|group| matches!(test_kill_process_group(group.0), Err(Errno::PERM)))
     }
+}
 
-    /// Waits until all processes of the group have ended, for at most `time`. Returns whether they have.
-    pub async fn ended_within(self, time: Duration) -> bool {
-        tokio::select! {
-            biased;
-            () = self.ended() => true,
-            () = SystemClock.sleep(time) => false,
-        }
-    }
+struct Process {
+    parent: i32,
+    group: Group,
+}
+
+/// All processes by their ids; none if the system has no `/proc`.
+fn processes() -> BTreeMap<i32, Process> {
+    let read = |entry: std::fs::DirEntry| {
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        #[expect(clippy::disallowed_methods, reason = "the file is not in a data directory")]
+        let stat = std::fs::read(entry.path().join("stat")).ok()?;
+        // The name is in parentheses, and may have any bytes. The state, the parent and the group follow.
+        let rest = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?;
+        let mut numbers = rest.split_whitespace().skip(1).map(|field| field.parse().ok());
+        let (parent, group) = (numbers.next()??, numbers.next()?.filter(|id| *id > 0)?);
+        let group = Group(Pid::from_raw(group)?);
+        Some((pid, Process { parent, group }))
+    };
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(read).collect()
 }

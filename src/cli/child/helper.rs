@@ -23,7 +23,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, getpid, getppid, kill_process};
 use tokio::process::{Child, Command};
 
-use super::group::Group;
+use super::group::{Group, Groups};
 use super::not_started;
 use super::terminal::Terminal;
 use crate::cli::exit::{Exit, Failure};
@@ -210,9 +210,16 @@ async fn watch(group: i32, back: i32) -> Result<Exit, Failure> {
     let grace = wait_for_end(io::stdin());
     let terminal = Terminal::open();
     let group = Group::new(group);
+    let mut groups = Groups::new(group);
+    groups.search();
     group.signal(Signal::TERM);
-    group.ended_within(grace).await;
-    group.signal(Signal::KILL);
+    groups.terminate_started();
+    tokio::select! {
+        biased;
+        () = groups.ended() => {}
+        () = SystemClock.sleep(grace) => {}
+    }
+    groups.kill();
     if let Some(terminal) = terminal.filter(|terminal| terminal.is_with(group.leader()))
         && let Some(back) = Pid::from_raw(back)
     {

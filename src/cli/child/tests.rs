@@ -107,3 +107,22 @@ fn all_dead(group: Pid) -> bool {
             fields[2] != group.as_raw_nonzero().to_string() || fields[0] == "Z"
         })
 }
+
+/// Symptom: the work below `timeout`, which starts a group of its own, ran beside the next holder.
+#[tokio::test]
+async fn a_group_that_the_command_has_started_is_stopped_with_it() {
+    let mut child = start("timeout 60 sh -c 'trap \"\" TERM; echo $PPID; exec sleep 60'; true");
+    let mut line = String::new();
+    let mut stdout = BufReader::new(child.process.stdout.take().unwrap());
+    stdout.read_line(&mut line).await.unwrap();
+    let group = Pid::from_raw(line.trim().parse().unwrap()).unwrap();
+    assert_ne!(group, child.group.leader());
+    stop(&mut child, SHORT).await;
+    for _ in 0..400 {
+        if all_dead(group) {
+            return;
+        }
+        SystemClock.sleep(SHORT).await;
+    }
+    panic!("the work still runs");
+}
