@@ -29,8 +29,8 @@ pub struct ElectArgs {
 }
 
 /// Waits until this machine is elected, and runs the command. If it loses the lock, it becomes a candidate again. Ends
-/// when the command ends, or after a signal: then it resigns only after the command has ended, and does not start it
-/// again.
+/// when the command ends, or after SIGINT or SIGTERM: then it resigns only after the command has ended, and does
+/// not start it again.
 ///
 /// # Errors
 /// [`Failure`] if the command cannot be run, or if a request is refused.
@@ -57,7 +57,7 @@ pub async fn run(args: ElectArgs, client: &Client) -> Result<Exit, Failure> {
         let Some(guards) = guards? else { continue };
         note(format_args!("elected as the leader of {}", args.name));
         match work::run(&args.work.command, guards, &mut signals, times).await {
-            Err(failure) if failure.exit == Exit::LockLost && !signals.has_come => {
+            Err(failure) if failure.exit == Exit::LockLost && !signals.is_stopping => {
                 note(format_args!("{}; this machine is a candidate again", failure.message));
             }
             result => return result,

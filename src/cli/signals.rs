@@ -47,8 +47,8 @@ pub struct Signals {
     terminate: Stream,
     /// `None` if it is ignored.
     hangup: Option<Stream>,
-    /// Whether [`Signals::next`] has returned one.
-    pub has_come: bool,
+    /// Whether [`Signals::next`] has returned SIGINT or SIGTERM. SIGHUP may only ask a command to reload its settings.
+    pub is_stopping: bool,
 }
 
 impl Signals {
@@ -64,7 +64,7 @@ impl Signals {
                 true => None,
                 false => Some(catch(SignalKind::hangup())?),
             },
-            has_come: false,
+            is_stopping: false,
         })
     }
 
@@ -85,7 +85,7 @@ impl Signals {
             _ = self.interrupt.recv() => Stop::Interrupt,
             () = received(&mut self.hangup) => Stop::Hangup,
         };
-        self.has_come = true;
+        self.is_stopping |= stop != Stop::Hangup;
         stop
     }
 }

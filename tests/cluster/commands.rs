@@ -249,7 +249,7 @@ async fn a_signal_reaches_the_command_and_the_lock_is_released() {
 }
 
 /// A mask of signals in the status of a process.
-fn signals(process: &str, field: &str) -> u64 {
+pub fn signals(process: &str, field: &str) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("the process runs");
     let mask = status.lines().find_map(|line| line.strip_prefix(field));
     u64::from_str_radix(mask.expect("a mask of signals").trim(), 16).expect("a mask")

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use rustix::process::Signal;
 
+use crate::commands::signals;
 use crate::harness::Cluster;
 use crate::process::{Process, until};
 
@@ -19,14 +20,16 @@ async fn started(file: &Path, count: usize) -> String {
 /// The holder is told of a forced release, and does not wait for its next renewal, which is due in 20 minutes.
 ///
 /// Symptom: if the lock was lost while the command stopped after SIGTERM, the command was started again.
+/// Symptom: after a SIGHUP that only reloaded the command, it was not started again.
 #[tokio::test]
 async fn a_leader_that_loses_begins_again_unless_it_was_asked_to_stop() {
     let cluster = Cluster::start(1).await;
     let directory = tempfile::tempdir().expect("a temporary directory");
     let file = |name| directory.path().join(name);
-    let (starts, busy, log) = (file("starts"), file("busy"), file("stderr"));
+    let (starts, busy, log, reloaded) = (file("starts"), file("busy"), file("stderr"), file("reloaded"));
     let script = format!(
-        "echo $KAPU_FENCING_TOKEN >> '{}'; trap 'while [ -e {} ]; do sleep 0.05; done; exit 0' TERM; while :; do sleep 0.05; done",
+        "trap 'touch {}' HUP; echo $KAPU_FENCING_TOKEN >> '{}'; trap 'while [ -e {} ]; do sleep 0.05; done; exit 0' TERM; while :; do sleep 0.05; done",
+        reloaded.display(),
         starts.display(),
         busy.display()
     );
@@ -35,6 +38,11 @@ async fn a_leader_that_loses_begins_again_unless_it_was_asked_to_stop() {
     let mut leader = Process::start(cluster.at(&line).stderr(stderr));
 
     let token = started(&starts, 1).await;
+    // With `nohup`, `kapu` ignores the signal.
+    if signals("self", "SigIgn:") & 1 == 0 {
+        leader.signal(Signal::HUP);
+        until("the command gets SIGHUP", async || reloaded.exists().then_some(())).await;
+    }
     cluster.run_kapu(&["force-release", "a", "--token", &token]).await;
     let token = started(&starts, 2).await;
 
