@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{ClusterMap, MapNode};
+use super::{ClusterMap, Health, MapNode};
+use crate::config::REPLICATION_DEFAULT;
 use crate::limits::REPLICATION_MAX;
 use crate::types::{NodeId, PartitionId};
 
@@ -95,12 +96,17 @@ impl ClusterMap {
 
     /// The number of voters that a partition should have, if enough nodes take replicas.
     #[must_use]
-    pub fn voters_wanted(&self, partition: PartitionId) -> usize {
+    pub fn voters_wanted(&self, partition: PartitionId, health: impl Fn(NodeId) -> Health) -> usize {
         if partition != self.system() {
             return self.replication;
         }
+        let nodes = || self.nodes.iter().filter(|(id, _)| !self.draining.contains(id));
+        // The vote of a lost node only makes the majority larger. But two voters tolerate no failure, so it may be the
+        // third.
+        let is_left = |id: &NodeId| health(*id) != Health::Lost;
+        let has_enough = nodes().filter(|(id, _)| is_left(id)).count() >= REPLICATION_DEFAULT;
         let mut zones = BTreeMap::<_, usize>::new();
-        for (_, node) in self.nodes.iter().filter(|(id, _)| !self.draining.contains(id)) {
+        for (_, node) in nodes().filter(|(id, _)| is_left(id) || !has_enough) {
             *zones.entry(&node.zone).or_default() += 1;
         }
         // The largest number that keeps a majority after the loss of any one zone, if there is one.

@@ -177,7 +177,8 @@ impl<'a> Planner<'a> {
 
     /// The voters after one of them was removed, replaced or added, if that is necessary.
     fn repair(&self, partition: PartitionId, placement: &Placement) -> Option<Vec<NodeId>> {
-        let (voters, wanted) = (&placement.voters, self.map.voters_wanted(partition));
+        let voters = &placement.voters;
+        let wanted = self.map.voters_wanted(partition, |node| self.nodes[&node].health);
         if voters.len() > wanted {
             return Some(replaced(voters, self.worst(voters), None));
         }

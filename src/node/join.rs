@@ -189,7 +189,8 @@ impl NodeHandle {
     pub fn is_settled(&self) -> bool {
         let ((own, address, priority), map) = (self.own_address(), self.map());
         let mut awaited = map.each_placement().filter(|(partition, placement)| {
-            let has_room = placement.voters.len() < map.voters_wanted(*partition) && map.takes_replicas(own);
+            let wanted = map.voters_wanted(*partition, |node| self.0.directory.health(node));
+            let has_room = placement.voters.len() < wanted && map.takes_replicas(own);
             placement.incoming.contains(&own) || has_room && !placement.voters.contains(&own)
         });
         self.0.roster.is_current(own, &address, priority) && awaited.next().is_none()

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kapu::config::REPLICATION_DEFAULT;
 use kapu::limits::REPLICATION_MAX;
-use kapu::map::{ClusterMap, Placement};
+use kapu::map::{ClusterMap, Health, Placement};
 use kapu::types::{NodeId, PartitionId};
 
 use super::{Cluster, PartitionLeader, wait_until};
@@ -47,7 +48,7 @@ impl Cluster {
         members.min(match (partition == self.0.options.partitions, self.0.options.zones) {
             (false, _) => self.replication(),
             (true, ..3) => REPLICATION_MAX,
-            (true, _) => self.map().voters_wanted(PartitionId(partition)),
+            (true, _) => self.map().voters_wanted(PartitionId(partition), |_| Health::Live),
         })
     }
 
@@ -138,7 +139,15 @@ impl Cluster {
             return Some("it has no placement");
         };
         let (voters, healthy) = (Vec::from_iter(leader.voters.nodes()), Vec::from_iter(self.healthy()));
-        let wanted = self.voters_wanted(partition.0, usize::MAX);
+        let mut wanted = self.voters_wanted(partition.0, usize::MAX);
+        if partition == map.system() && options.replace_after_ms.is_some() && healthy.len() >= REPLICATION_DEFAULT {
+            // Lost nodes lose their votes here also without a replacement.
+            let is_dead = |node: NodeId| self.is_lost(node.0) && !self.is_open(node.0);
+            wanted = map.voters_wanted(
+                partition,
+                |node| if is_dead(node) { Health::Lost } else { Health::Live },
+            );
+        }
         if voters.iter().any(|node| self.is_lost(*node)) {
             // A node that only one peer refuses may still send heartbeats.
             let is_dead = voters.iter().all(|node| !self.is_lost(*node) || !self.is_open(*node));

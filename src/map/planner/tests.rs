@@ -280,3 +280,19 @@ fn a_drain_ends_although_the_only_spare_for_the_system_partition_is_lost() {
     cluster.settle();
     assert_eq!(cluster.map.placements[12].voters.len(), 5);
 }
+
+/// Symptom: five nodes lost three, one after the other. All locks had two replicas left, but nothing could move any
+/// more. Cause: the replaced nodes had kept their votes in the system partition.
+#[test]
+fn a_replaced_node_loses_its_vote_in_the_system_partition() {
+    let mut cluster = Cluster::new("aaaaa", 12);
+    for (lost, expected) in [(1, &[2, 3, 4, 5][..]), (2, &[3, 4, 5]), (3, &[3, 4, 5])] {
+        cluster.health.insert(lost, Health::Lost);
+        cluster.settle();
+        let voters = cluster.map.placements[12].voters.iter().map(|node| node.0);
+        assert_eq!(Vec::from_iter(BTreeSet::from_iter(voters)), expected);
+    }
+    cluster.health.clear();
+    cluster.settle();
+    assert_eq!(cluster.map.placements[12].voters.len(), 5);
+}
