@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::cli::view::ClusterView;
 use crate::status::{NodeInfo, PartitionStatus};
-use crate::types::list_nodes;
+use crate::types::{NodeId, list_nodes};
 
 /// Names the nodes without a reply that partitions need to elect a leader.
 pub fn needed_nodes(view: &ClusterView) -> Option<String> {
@@ -36,6 +36,27 @@ pub fn zones(view: &ClusterView) -> Option<String> {
     let count = view.leaders().filter(needs_one_zone).count();
     (count > 0 && zones.values().min() != zones.values().max()).then(|| format!(
         "{count} partitions would stop if one zone failed; to survive that, use nodes in three zones that are not drained"
+    ))
+}
+
+/// Why the other nodes have no memory for the replicas of `node`, if the locks are spread evenly.
+pub fn lacks_memory(view: &ClusterView, node: NodeId) -> Option<String> {
+    let takes_replicas = |id| {
+        view.members()
+            .any(|info| info.node == id && !info.is_draining && !info.is_leaving)
+    };
+    let (own, others): (Vec<_>, Vec<_>) = view
+        .statuses()
+        .filter(|status| takes_replicas(status.node_id))
+        .partition(|status| status.node_id == node);
+    let (count, replication) = (others.len() as u64, u64::from(own.first()?.replication));
+    let smallest = others.into_iter().min_by_key(|status| status.state_bytes_max)?;
+    let bytes: u64 = view.leaders().map(|(_, replica)| replica.state_bytes).sum();
+    let (share, limit) = (bytes * replication / count, smallest.state_bytes_max);
+    (count >= replication && share > limit).then(|| format!(
+        "without node {node}, each node would hold about {share} bytes of locks, but node {} grants no more locks above {limit} bytes. \
+         Add a node first, or raise --state-bytes-max on every node",
+        smallest.node_id
     ))
 }
 
@@ -80,6 +101,21 @@ mod tests {
                 .contains("on node 2. ")
         );
         assert_eq!(needed_nodes(&view(Role::Leader, [""; 3])), None);
+    }
+
+    /// Symptom: after a drain, all nodes were above their memory limit, and granted no locks.
+    #[test]
+    fn a_node_stays_if_the_others_have_no_memory_for_its_replicas() {
+        let lacks = |state_bytes_max| {
+            let answer = |node| {
+                let mut status = status(node, &[(if node == 1 { Role::Leader } else { Role::Follower }, 1)]);
+                (status.replication, status.state_bytes_max) = (2, state_bytes_max);
+                status.partitions[0].state_bytes = 900;
+                (format!("h{node}:1"), Ok(status))
+            };
+            lacks_memory(&ClusterView::of((1..=3).map(answer).collect()), NodeId(3)).is_some()
+        };
+        assert_eq!([899, 900].map(lacks), [true, false]);
     }
 
     #[test]

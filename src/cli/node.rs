@@ -121,7 +121,7 @@ pub async fn run_node(
             Ok(Exit::Yes)
         }
         NodeCommand::Remove { id } => remove(client, NodeId(id), &view, timeout).await,
-        NodeCommand::Drain { id } => drain(&reach(client, &view)?, NodeId(id), timeout).await,
+        NodeCommand::Drain { id } => drain(&reach(client, &view)?, NodeId(id), &view, timeout).await,
         NodeCommand::Keep { id } => {
             reach(client, &view)?.administrator().keep_node(NodeId(id)).await?;
             note(match view.members().find(|info| info.node == NodeId(id)) {
@@ -206,7 +206,9 @@ async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Dura
     let client = reach(client, view)?;
     let administrator = client.administrator();
     administrator.check_removal(node).await?;
-    let list = NodeList::of(&view.completed(&client).await);
+    let view = view.completed(&client).await;
+    check_memory(&view, node)?;
+    let list = NodeList::of(&view);
     administrator.begin_removal(node).await?;
     if list.nodes.iter().any(|row| row.node == node.0 && row.live) {
         note(format_args!(
@@ -222,7 +224,12 @@ async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Dura
     Ok(Exit::Yes)
 }
 
-async fn drain(client: &Client, node: NodeId, timeout: Duration) -> Result<Exit, Failure> {
+fn check_memory(view: &ClusterView, node: NodeId) -> Result<(), Failure> {
+    advice::lacks_memory(view, node).map_or(Ok(()), |why| Err(Failure::new(Exit::No, why)))
+}
+
+async fn drain(client: &Client, node: NodeId, view: &ClusterView, timeout: Duration) -> Result<Exit, Failure> {
+    check_memory(&view.completed(client).await, node)?;
     client.administrator().begin_drain(node).await?;
     let brief = client.administrator().with_timeout(PROGRESS_EVERY);
     await_moves(client, (node, "draining"), timeout, async || {

@@ -4,13 +4,13 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::admin::{AdminReply, AdminRequest, Admission, BackupCursor, BackupStep, RemovalStep};
-use crate::config::{NodeConfig, is_local};
+use crate::config::{NodeConfig, REPLICATION_DEFAULT, is_local};
 use crate::error::{AdminError, PartitionError};
 use crate::map::{ClusterMap, MapCommand, MapNode, MapOutcome, MapRefusal};
 use crate::network::Roster as _;
 use crate::node::NodeHandle;
 use crate::partition::{self, AdminRefusal, Event};
-use crate::types::{NodeId, PartitionId};
+use crate::types::{NodeId, PartitionId, list_nodes};
 use crate::wire::{decode_map_command, encode_map_command};
 
 impl NodeHandle {
@@ -25,10 +25,7 @@ impl NodeHandle {
             AdminRequest::Remove(node, RemovalStep::Begin) => self.command(MapCommand::Remove { id: node }).await,
             AdminRequest::Remove(node, RemovalStep::Watch) => self.watch_removal(node).await,
             AdminRequest::Remove(node, RemovalStep::Cancel) => self.command(MapCommand::Keep { id: node }).await,
-            AdminRequest::Remove(node, RemovalStep::Drain) => self
-                .command(MapCommand::Drain { id: node })
-                .await
-                .and(Ok(AdminReply::Begun)),
+            AdminRequest::Remove(node, RemovalStep::Drain) => self.drain(node).await,
             AdminRequest::Remove(node, RemovalStep::WatchDrain) => self.watch_drain(node).await,
             AdminRequest::Status(node) if node == self.id() => Ok(AdminReply::Status(Box::new(self.status()))),
             AdminRequest::Backup(BackupStep::Open(partition)) => {
@@ -76,6 +73,13 @@ impl NodeHandle {
         }
     }
 
+    async fn drain(&self, node: NodeId) -> Result<AdminReply, AdminError> {
+        let map = self.read_map().await?;
+        check_room(&map, node, map.replication, |other| self.is_live(other))?;
+        self.command(MapCommand::Drain { id: node }).await?;
+        Ok(AdminReply::Begun)
+    }
+
     async fn check_removal(&self, partition: PartitionId, node: NodeId) -> Result<AdminReply, AdminError> {
         // Only the leader of the system partition knows that there is no such node: the map of any other node may be
         // old.
@@ -84,6 +88,9 @@ impl NodeHandle {
             if map.is_founded() && !map.nodes.contains_key(&node) && !map.has_forgotten(node) {
                 return Err(MapRefusal::NotMember(node).into());
             }
+            // An operator may want fewer nodes than replicas, but not a cluster that the next failure stops.
+            let needed = map.replication.min(REPLICATION_DEFAULT);
+            check_room(&map, node, needed, |other| self.is_live(other))?;
         }
         let checked = self.order(partition, |reply| Event::CheckRemoval { node, reply }).await;
         let name = |why: String| AdminError::Refused(format!("{} needs node {node}: {why}", self.name(partition)));
@@ -175,6 +182,27 @@ impl NodeHandle {
     }
 }
 
+/// Refuses to empty a live `node` if the map counts on dead nodes to have `needed` others. The map does not know which
+/// nodes are live.
+fn check_room(
+    map: &ClusterMap,
+    node: NodeId,
+    needed: usize,
+    is_live: impl Fn(NodeId) -> bool,
+) -> Result<(), AdminError> {
+    let others = map.nodes.keys().filter(|id| **id != node && map.takes_replicas(**id));
+    let (live, dead): (Vec<NodeId>, Vec<_>) = others.partition(|id| is_live(**id));
+    let needs_dead = live.len() < needed && live.len() + dead.len() >= needed;
+    if needs_dead && map.takes_replicas(node) && is_live(node) {
+        return Err(AdminError::Refused(format!(
+            "the replicas of node {node} need {needed} other nodes that reply, but there is no reply from node {}. \
+             Start the missing nodes, or remove them first",
+            list_nodes(&dead)
+        )));
+    }
+    Ok(())
+}
+
 /// Why a node on another machine cannot be added: it, or the clients that it refers to this node, could not connect to
 /// this node.
 fn local_address(own: &NodeConfig, new: &MapNode) -> Option<String> {
@@ -218,6 +246,20 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+
+    /// Symptom: one of four nodes was dead, and the operator removed a live one. The next failure stopped all locks.
+    #[test]
+    fn dead_nodes_are_no_room_for_replicas() {
+        let has_room = |nodes: u64, node, dead: &[u64]| {
+            let map = ClusterMap {
+                nodes: (1..=nodes).map(|id| (NodeId(id), MapNode::default())).collect(),
+                ..ClusterMap::default()
+            };
+            check_room(&map, NodeId(node), 3, |id| !dead.contains(&id.0)).is_ok()
+        };
+        assert!(!has_room(4, 1, &[4]));
+        assert!(has_room(4, 4, &[4]) && has_room(5, 1, &[4]) && has_room(3, 1, &[]));
+    }
 
     #[test]
     fn a_node_whose_own_addresses_are_local_adds_no_node_on_another_machine() {

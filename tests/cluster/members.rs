@@ -276,7 +276,7 @@ async fn a_leadership_that_cannot_be_handed_over_stays_and_the_reason_is_returne
 async fn a_node_returns_to_a_cluster_whose_other_nodes_were_all_replaced() {
     let mut cluster = Cluster::start_with_flags(4, &["--replication", "5"]).await;
     cluster.kill(NodeId(3));
-    for id in [5, 6] {
+    for id in [5, 6, 7] {
         let id = cluster.add(id, NodeId(1));
         cluster.up_to_date(id).await;
     }

@@ -33,7 +33,7 @@ impl Cluster {
         let is_done = match step {
             Step::Joins(node) | Step::JoinsByMistake(node) | Step::Moves(node) => self.settle(&[node], timeout).await,
             Step::JoinsTwo(one, two) => self.settle(&[one, two], timeout).await,
-            Step::Leaves(node) => self.remove(node, timeout).await,
+            Step::Leaves(node) => self.remove_after_lost(node, timeout).await,
         };
         if is_done {
             let words = format!("{step:?}");
@@ -156,6 +156,21 @@ impl Cluster {
         let at = self.peer_address(node).to_string();
         let has_place = |handle: NodeHandle| handle.own_address().1 == at && handle.is_settled();
         self.handle(node).is_some_and(has_place)
+    }
+
+    /// Follows the advice of a refusal: lost members are removed first.
+    async fn remove_after_lost(&self, node: u64, timeout: Duration) -> bool {
+        if self.remove(node, timeout).await {
+            return true;
+        }
+        if self.is_lost(node) || !self.last_refusal().contains("other nodes that reply") {
+            return false;
+        }
+        for lost in self.register(|register| register.lost_members()) {
+            self.remove(lost, timeout / 4).await;
+        }
+        self.note_removed(timeout / 4).await;
+        self.remove(node, timeout / 2).await
     }
 
     async fn remove(&self, node: u64, timeout: Duration) -> bool {
