@@ -95,6 +95,12 @@ pub struct NodeConfig {
     pub lock_waiters_max: NonZeroUsize,
     /// The number of callers that wait for the events of one partition.
     pub watchers_max: usize,
+    /// The number of holds and waiters of one session.
+    pub session_locks_max: usize,
+    /// The number of holders of one lock.
+    pub permits_max: u32,
+    /// The size of the information of one hold, in bytes.
+    pub info_bytes_max: usize,
     /// The node behaves like a version with this feature level. So the cluster does not rise above it, and that version
     /// can be started again.
     pub level: FeatureLevel,
@@ -204,6 +210,9 @@ impl NodeConfig {
             owner_locks_max: None,
             lock_waiters_max: limits::LOCK_WAITERS_MAX_DEFAULT,
             watchers_max: limits::WATCHERS_MAX_DEFAULT,
+            session_locks_max: limits::SESSION_LOCKS_MAX,
+            permits_max: limits::PERMITS_MAX,
+            info_bytes_max: limits::INFO_BYTES_MAX,
             level: FeatureLevel::CURRENT,
             has_metrics: false,
         }
@@ -229,6 +238,7 @@ impl NodeConfig {
         check_cluster(&self.cluster)?;
         self.check_voters()?;
         self.check_addresses()?;
+        self.check_limits()?;
         if !(1..=limits::PARTITIONS_MAX).contains(&self.partitions) {
             return Err(ConfigError::Partitions(self.partitions));
         }
@@ -253,6 +263,17 @@ impl NodeConfig {
             return Err(ConfigError::Zone(self.zone));
         }
         Ok(self)
+    }
+
+    /// These settings can only lower a fixed limit.
+    fn check_limits(&self) -> Result<(), ConfigError> {
+        let settings = [
+            ("--session-locks-max", self.session_locks_max, limits::SESSION_LOCKS_MAX),
+            ("--permits-max", self.permits_max as usize, limits::PERMITS_MAX as usize),
+            ("--info-bytes-max", self.info_bytes_max, limits::INFO_BYTES_MAX),
+        ];
+        let wrong = settings.into_iter().find(|(_, value, max)| !(1..=*max).contains(value));
+        wrong.map_or(Ok(()), |(name, value, max)| Err(ConfigError::Limit(name, value, max)))
     }
 
     fn check_voters(&self) -> Result<(), ConfigError> {

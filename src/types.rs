@@ -291,6 +291,14 @@ pub enum InvalidInput {
     /// The lock may not have that many holders.
     #[error("a lock cannot have {0} permits; give 1 to {max}", max = limits::PERMITS_MAX)]
     ManyPermits(u32),
+    /// The request has more permits than this setting of the node allows.
+    #[error("this cluster allows at most {0} permits for a lock; give fewer, or raise --permits-max on every node")]
+    PermitsAboveSetting(u32),
+    /// The information about the owner is longer than this setting of the node allows.
+    #[error(
+        "this cluster allows at most {0} bytes of information about an owner; give less, or raise --info-bytes-max on every node"
+    )]
+    InfoAboveSetting(usize),
     /// The time for which a lock stays closed after a loss is too long.
     #[error("the lock delay is {0} ms; the limit is {max} ms", max = limits::LOCK_DELAY_MS_MAX)]
     LongDelay(u32),
@@ -322,7 +330,9 @@ pub enum Full {
     )]
     Line(u64),
     /// The limit of holds and waiters for one session.
-    #[error("this session or lease has reached the limit of {0} locks; release some of them, or use another one")]
+    #[error(
+        "this session or lease has reached the limit of {0} locks; release some of them, or use another one. The setting is --session-locks-max"
+    )]
     Session(u64),
     /// The limit of watchers for one partition.
     #[error(

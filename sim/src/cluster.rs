@@ -357,6 +357,9 @@ impl Cluster {
             lock_waiters_max: LOCK_WAITERS_MAX,
             watchers_max: kapu::limits::WATCHERS_MAX_DEFAULT,
             owner_locks_max: None,
+            session_locks_max: kapu::limits::SESSION_LOCKS_MAX,
+            permits_max: kapu::limits::PERMITS_MAX,
+            info_bytes_max: kapu::limits::INFO_BYTES_MAX,
             level: self.level(node),
             has_metrics: node == 1,
         };

@@ -3,10 +3,11 @@
 //! Flags, `KAPU_*` variables and the TOML file have the same settings. A flag overrides a variable, a variable
 //! overrides the file, and the file overrides the default. [`crate::config`] validates the values.
 
+mod peers;
+
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::time::Duration;
 
 use clap::builder::BoolishValueParser;
@@ -19,6 +20,7 @@ use crate::limits;
 use crate::network::PeerProtocol;
 use crate::security::NODE_NAME_DEFAULT;
 use crate::types::{ClusterId, FeatureLevel, FencingToken, NodeId};
+use peers::Peers;
 
 /// The default data directory.
 pub const DATA_DIR_DEFAULT: &str = "./kapu-data";
@@ -104,6 +106,15 @@ pub struct Settings {
     /// The maximum number of clients that watch the locks of a partition [default: 4096]
     #[arg(long, env = "KAPU_WATCHERS_MAX", value_name = "N")]
     pub watchers_max: Option<usize>,
+    /// The maximum number of locks of a session, or of a lease of etcd, in one partition: 1 to 4096 [default: 4096]
+    #[arg(long, env = "KAPU_SESSION_LOCKS_MAX", value_name = "N")]
+    pub session_locks_max: Option<usize>,
+    /// The maximum number of holders of one lock, also of a shared one: 1 to 1024 [default: 1024]
+    #[arg(long, env = "KAPU_PERMITS_MAX", value_name = "N")]
+    pub permits_max: Option<u32>,
+    /// The maximum size of the information about a holder: 1 to 4096 [default: 4096]
+    #[arg(long, env = "KAPU_INFO_BYTES_MAX", value_name = "BYTES")]
+    pub info_bytes_max: Option<usize>,
     /// How the log is stored: ring, redb or sqlite; fixed when the data directory is created [default: the engine of
     /// the existing directory, or ring for a new one]
     #[arg(long, env = "KAPU_LOG_ENGINE", value_name = "NAME")]
@@ -258,6 +269,9 @@ impl Settings {
             owner_locks_max: self.owner_locks_max.or(other.owner_locks_max),
             lock_waiters_max: self.lock_waiters_max.or(other.lock_waiters_max),
             watchers_max: self.watchers_max.or(other.watchers_max),
+            session_locks_max: self.session_locks_max.or(other.session_locks_max),
+            permits_max: self.permits_max.or(other.permits_max),
+            info_bytes_max: self.info_bytes_max.or(other.info_bytes_max),
             log_engine: self.log_engine.or(other.log_engine),
             threads: self.threads.or(other.threads),
             reflection: self.reflection.or(other.reflection),
@@ -284,11 +298,7 @@ impl Settings {
         let (node_id, security, discovery) = (self.own_id()?, self.security(), self.discovery());
         let cluster_id = self.cluster.as_deref().and_then(|cluster| cluster.parse().ok());
         let name = self.cluster.clone().filter(|_| cluster_id.is_none());
-        let given = Given {
-            node_id: self.node_id.is_some() || self.peers.is_some(),
-            cluster: name.is_some(),
-            partitions: self.partitions.is_some(),
-        };
+        let given = self.given(name.is_some());
         let listen = self.listen.unwrap_or_else(|| config::CLIENT_ADDRESS_DEFAULT.to_owned());
         config::check_address("the listen address", &listen)?;
         let own_address = self
@@ -327,6 +337,9 @@ impl Settings {
             owner_locks_max: self.owner_locks_max,
             lock_waiters_max: self.lock_waiters_max.unwrap_or(limits::LOCK_WAITERS_MAX_DEFAULT),
             watchers_max: self.watchers_max.unwrap_or(limits::WATCHERS_MAX_DEFAULT),
+            session_locks_max: self.session_locks_max.unwrap_or(limits::SESSION_LOCKS_MAX),
+            permits_max: self.permits_max.unwrap_or(limits::PERMITS_MAX),
+            info_bytes_max: self.info_bytes_max.unwrap_or(limits::INFO_BYTES_MAX),
             log_engine: self.log_engine,
             has_metrics: self.metrics.unwrap_or(true),
             level: self.feature_level.map_or(FeatureLevel::CURRENT, FeatureLevel),
@@ -347,6 +360,14 @@ impl Settings {
             security,
             discovery,
         })
+    }
+
+    const fn given(&self, has_name: bool) -> Given {
+        Given {
+            node_id: self.node_id.is_some() || self.peers.is_some(),
+            cluster: has_name,
+            partitions: self.partitions.is_some(),
+        }
     }
 
     fn security(&self) -> SecurityConfig {
@@ -434,41 +455,6 @@ fn addresses<'de, D: Deserializer<'de>>(source: D) -> Result<Option<Vec<String>>
         Shape::Text(text) => text.split(',').map(|address| address.trim().to_owned()).collect(),
         Shape::List(list) => list,
     }))
-}
-
-/// The list of peers: `1=ADDR,2=ADDR` on the command line; in a file, that text, a list or a table.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Peers(pub BTreeMap<NodeId, String>);
-
-impl FromStr for Peers {
-    type Err = ConfigError;
-
-    fn from_str(list: &str) -> Result<Self, ConfigError> {
-        config::parse_peers(list).map(Self)
-    }
-}
-
-impl<'de> Deserialize<'de> for Peers {
-    fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
-        #[derive(Deserialize)]
-        #[serde(
-            untagged,
-            expecting = "give peers as \"1=ADDR,2=ADDR\", as [\"1=ADDR\", \"2=ADDR\"], or as a table of 1 = \"ADDR\""
-        )]
-        enum Shape {
-            Text(String),
-            List(Vec<String>),
-            Table(BTreeMap<String, String>),
-        }
-        let peers = match Shape::deserialize(source)? {
-            Shape::Text(text) => config::parse_peers(&text),
-            Shape::List(list) => config::parse_peers(&list.join(",")),
-            Shape::Table(table) => {
-                config::collect_peers(table.iter().map(|(id, address)| (id.as_str(), address.as_str())))
-            }
-        };
-        peers.map(Self).map_err(de::Error::custom)
-    }
 }
 
 #[cfg(test)]

@@ -120,6 +120,9 @@ pub enum ConfigError {
     /// Each short pause of a node would move all its replicas.
     #[error("--replace-after is {0:?}; give at least four election timeouts, which is {1:?}")]
     ReplaceAfter(Duration, Duration),
+    /// The setting with this name has this value, which is zero or above this maximum.
+    #[error("{0} is {1}; give 1 to {2}")]
+    Limit(&'static str, usize, usize),
     /// The log engine is unknown.
     #[error("there is no log engine {0:?}; give ring, redb or sqlite")]
     LogEngine(String),

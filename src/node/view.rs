@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::config::NodeConfig;
 use crate::map::ClusterMap;
 use crate::network::describe_unconfirmed;
 use crate::node::NodeHandle;
@@ -12,6 +13,12 @@ use crate::storage::PeerLife;
 use crate::types::{ClusterId, NodeId, PartitionId};
 
 impl NodeHandle {
+    /// The settings of this node.
+    #[must_use]
+    pub fn config(&self) -> &NodeConfig {
+        &self.0.config
+    }
+
     /// This node's id.
     #[must_use]
     pub fn id(&self) -> NodeId {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use crate::config::NodeConfig;
 use crate::error::{NotLeader, PartitionError, RequestError};
 use crate::hlc::Hlc;
 use crate::lock::{Bookmark, Command, Event, Outcome, Query, Request, WatchRequest, WatchedEvent};
@@ -12,7 +13,7 @@ use crate::node::NodeHandle;
 use crate::partition::watches::KeptEvent;
 use crate::partition::{self, Watched};
 use crate::trace;
-use crate::types::{ClusterId, FeatureLevel, PartitionId};
+use crate::types::{ClusterId, FeatureLevel, InvalidInput, PartitionId, Permits};
 use crate::wire::lock;
 
 use super::keep_alive;
@@ -62,7 +63,10 @@ impl LockHandle {
                     self.replicate(partition, command, timeout, reply);
                 }
             }
-            Request::Command(command) => {
+            Request::Command(mut command) => {
+                if let Err(error) = fit_to_limits(&mut command, self.0.config()) {
+                    return reply(Err(error.into()));
+                }
                 let partition = command.resource().partition(partitions);
                 self.replicate(partition, command, timeout, reply);
             }
@@ -132,6 +136,26 @@ impl LockHandle {
         receiver.await.unwrap_or(Err(RequestError::Unknown(
             "the node stopped before the outcome was known",
         )))
+    }
+}
+
+/// Checks the limits that depend only on the command. A shared lock gets as many permits as are allowed.
+fn fit_to_limits(command: &mut Command, config: &NodeConfig) -> Result<(), InvalidInput> {
+    let info = match command {
+        Command::Lock(wanted) => {
+            if wanted.permits == Permits::SHARED {
+                wanted.permits = Permits(config.permits_max);
+            } else if wanted.permits.0 > config.permits_max {
+                return Err(InvalidInput::PermitsAboveSetting(config.permits_max));
+            }
+            &wanted.info
+        }
+        Command::SetInfo { info, .. } => info,
+        _ => return Ok(()),
+    };
+    match info.as_str().len() > config.info_bytes_max {
+        true => Err(InvalidInput::InfoAboveSetting(config.info_bytes_max)),
+        false => Ok(()),
     }
 }
 

@@ -46,6 +46,8 @@ pub struct Limits {
     pub bytes_max: usize,
     /// The number of waiters for one lock.
     pub waiters_max: NonZeroUsize,
+    /// The number of holds and waiters of one session.
+    pub session_locks_max: usize,
     /// The number of locks of each owner, if that is limited.
     pub owners: Option<Owners>,
     /// A newer command stops the node, as it would stop a version with this level.
@@ -97,7 +99,7 @@ impl LockMachine {
 
     /// Whether `command` is a request for a lock, and its owner is a session at its limit.
     fn joins_full_session(&self, command: &[u8]) -> bool {
-        let is_full = |session: &str| self.table.session_locks(session) >= limits::SESSION_LOCKS_MAX;
+        let is_full = |session: &str| self.table.session_locks(session) >= self.limits.session_locks_max;
         if !self.table.has_session_locks() {
             return false;
         }
@@ -219,7 +221,7 @@ impl StateMachine for LockMachine {
             return Err(Full::Line(self.limits.waiters_max.get() as u64));
         }
         if is_session_full {
-            return Err(Full::Session(limits::SESSION_LOCKS_MAX as u64));
+            return Err(Full::Session(self.limits.session_locks_max as u64));
         }
         if bytes > bytes_left {
             return Err(Full::Node(self.limits.bytes_max as u64));

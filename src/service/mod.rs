@@ -35,6 +35,7 @@ pub fn machines(first_token: FencingToken) -> NewMachine {
     let limits = Limits {
         bytes_max: usize::MAX,
         waiters_max: NonZeroUsize::MAX,
+        session_locks_max: usize::MAX,
         owners: None,
         level: FeatureLevel::CURRENT,
     };
@@ -47,6 +48,7 @@ pub fn builder(env: Env, config: NodeConfig, first_token: FencingToken) -> NodeB
     let limits = Limits {
         bytes_max: config.state_bytes_max,
         waiters_max: config.lock_waiters_max,
+        session_locks_max: config.session_locks_max,
         owners: config.owner_locks_max.map(Owners::new),
         level: config.level,
     };

@@ -214,7 +214,7 @@ pub fn outcome() -> impl Strategy<Value = Outcome> {
 
 pub fn error() -> impl Strategy<Value = RequestError> {
     let input =
-        (0..10, any::<usize>(), any::<u64>(), any::<u32>()).prop_map(|(kind, length, ttl_ms, number)| match kind {
+        (0..12, any::<usize>(), any::<u64>(), any::<u32>()).prop_map(|(kind, length, ttl_ms, number)| match kind {
             0 => InvalidInput::EmptyResource,
             1 => InvalidInput::LongResource(length),
             2 => InvalidInput::EmptyOwner,
@@ -224,6 +224,8 @@ pub fn error() -> impl Strategy<Value = RequestError> {
             6 => InvalidInput::ManyPermits(number),
             7 => InvalidInput::LongDelay(number),
             8 => InvalidInput::ManyHolds(length),
+            9 => InvalidInput::PermitsAboveSetting(number),
+            10 => InvalidInput::InfoAboveSetting(length),
             _ => InvalidInput::NoOperation,
         });
     let leader = (1..=u64::MAX, ".{0,30}").prop_map(|(node, address)| LeaderHint {
