@@ -4,6 +4,8 @@
 
 use std::collections::BTreeSet;
 
+use fixedbitset::FixedBitSet;
+
 use super::history::{History, UnknownTry};
 use super::model::Lock;
 use crate::checkers::linear::history::Known;
@@ -38,15 +40,19 @@ pub enum Tries {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Configuration {
     lock: Lock,
-    /// Open operations that have taken effect, by number.
-    done: BTreeSet<usize>,
+    /// The numbers of the open operations that have taken effect, sorted. There are few, so this is faster than a set.
+    done: Vec<usize>,
     /// Unknown `TryLock`s that have taken effect.
-    used: BTreeSet<usize>,
+    used: FixedBitSet,
 }
 
 impl Configuration {
     fn with(&self, lock: Lock) -> Self {
         Self { lock, ..self.clone() }
+    }
+
+    fn mark_done(&mut self, at: usize) {
+        self.done.insert(self.done.partition_point(|other| *other < at), at);
     }
 
     /// Whether this configuration allows every continuation that `other` allows.
@@ -72,8 +78,8 @@ pub fn search(history: &History<'_>, tries: Tries) -> Verdict {
     returns.sort_by_key(|at| history.known[*at].return_ns);
     let first = Configuration {
         lock: Lock::FREE,
-        done: BTreeSet::new(),
-        used: BTreeSet::new(),
+        done: Vec::new(),
+        used: FixedBitSet::with_capacity(history.tries.len()),
     };
     let (mut frontier, mut called) = (vec![first], 0);
     for returning in returns {
@@ -121,7 +127,8 @@ impl<'h, 'e> Search<'h, 'e> {
             if self.visits > VISITS_MAX {
                 break;
             }
-            if configuration.done.remove(&returning) {
+            if let Ok(place) = configuration.done.binary_search(&returning) {
+                configuration.done.remove(place);
                 reached.insert(configuration);
             } else {
                 for next in self.steps(&configuration, self.history.known[returning].return_ns) {
@@ -147,7 +154,7 @@ impl<'h, 'e> Search<'h, 'e> {
                 && let Some(lock) = configuration.lock.answer(known)
             {
                 configuration.lock = lock;
-                configuration.done.insert(at);
+                configuration.mark_done(at);
             }
         }
         configuration
@@ -162,8 +169,8 @@ impl<'h, 'e> Search<'h, 'e> {
 
     /// The open operations that have not taken effect.
     fn waiting(&self, configuration: &Configuration) -> impl Iterator<Item = (usize, &'h Known<'e>)> {
-        let history = self.history;
-        let waiting: Vec<_> = self.open.difference(&configuration.done).copied().collect();
+        let (history, open) = (self.history, self.open.iter().copied());
+        let waiting: Vec<_> = open.filter(|at| !configuration.done.contains(at)).collect();
         waiting.into_iter().map(move |at| (at, &history.known[at]))
     }
 
@@ -173,7 +180,7 @@ impl<'h, 'e> Search<'h, 'e> {
         for (at, known) in self.waiting(configuration) {
             if let Some(lock) = configuration.lock.answer(known) {
                 let mut next = configuration.with(lock);
-                next.done.insert(at);
+                next.mark_done(at);
                 steps.push(next);
             }
         }
@@ -214,7 +221,7 @@ impl<'h, 'e> Search<'h, 'e> {
             .enumerate()
             .take_while(|(_, unknown)| unknown.call_ns <= now_ns);
         let mut best: Vec<(usize, &UnknownTry)> = Vec::new();
-        for (at, unknown) in called.filter(|(at, _)| !configuration.used.contains(at)) {
+        for (at, unknown) in called.filter(|(at, _)| !configuration.used.contains(*at)) {
             let kind = |unknown: &UnknownTry| {
                 self.history
                     .is_used_since(unknown.owner, now_ns)
