@@ -91,7 +91,18 @@ fn make(mutants: &[Mutant], alias: &str) -> Result<(), String> {
     let root = root();
     write(&root, mutants)?;
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    match process::run_to_end(Command::new(cargo).arg(alias).current_dir(&root)) {
+    let mut command = Command::new(cargo);
+    // `cargo run` has set these for the simulator. The build script of `ring` would see them, and run again.
+    for (name, _) in std::env::vars_os() {
+        let prefixes = ["CARGO_MANIFEST_", "CARGO_PKG_"];
+        if prefixes
+            .iter()
+            .any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
+        {
+            command.env_remove(name);
+        }
+    }
+    match process::run_to_end(command.arg(alias).current_dir(&root)) {
         0 => Ok(()),
         _ => Err(format!(
             "the copy of the sources in {COPY} does not compile; correct the mutant in sim/mutants"
