@@ -12,7 +12,7 @@ use crate::types::{ClusterId, FeatureLevel, Index, NodeId, PartitionId, Term};
 pub struct SecurityStatus {
     /// A hash of the access file, the CAs and the revocation lists in use. It should be equal on all nodes.
     pub hash: u64,
-    /// Empty, unless the node has refused a new file, or its certificate ends soon.
+    /// Empty, unless something is wrong with its certificate, a new file or its audit log.
     pub warning: String,
 }
 

@@ -20,6 +20,7 @@ mod etcd;
 mod forced;
 mod grpc;
 mod health;
+mod host;
 mod kahuna;
 mod metrics;
 mod page;
@@ -66,6 +67,8 @@ const KEEP_ALIVE: Duration = Duration::from_secs(10);
 pub struct Options {
     /// Whether unknown clients get the status of `/livez` and `/readyz`.
     pub open_probes: bool,
+    /// Whether browsers may call the node by any host name. Only TLS makes that safe.
+    pub any_host: bool,
     /// This part of the status comes from the task that reloads the files.
     pub security_status: watch::Receiver<SecurityStatus>,
     /// Whether gRPC reflection describes the services.

@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use axum::response::IntoResponse as _;
 use futures_util::future::{Either, Ready, ready};
 use http::header::{HeaderValue, WWW_AUTHENTICATE};
-use http::{Request, Response};
+use http::{Request, Response, Version};
 use tokio::sync::{Semaphore, watch};
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -19,7 +19,7 @@ use tonic::service::Routes;
 
 use super::forced::Pipelines;
 use super::principal::Principal;
-use super::{Backend, Entrance, Options, grpc, health, rest};
+use super::{Backend, Entrance, Options, grpc, health, host, rest};
 use crate::clock::BoxFuture;
 use crate::limits;
 use crate::network::ForwardedRequests;
@@ -109,6 +109,12 @@ impl Port {
         if self.has_tls() && !connection.has_tls() {
             let advice = "the node requires TLS; use https, `kapu --tls-dir` or `Client::connect_with`";
             return Err(Denied::Unauthenticated(advice.to_owned()));
+        }
+        // Browsers use HTTP/2 only with TLS.
+        let may_be_foreign = !self.options.any_host && request.version() < Version::HTTP_2;
+        if may_be_foreign && host::of(request).is_some_and(|host| !host::is_fixed(&host)) {
+            let advice = "without TLS, call this node by an IP address or as localhost, or start it with --insecure";
+            return Err(Denied::Forbidden(advice.to_owned()));
         }
         let Some(authenticator) = self.security.authenticator.clone() else {
             return Ok(Principal::Anyone);

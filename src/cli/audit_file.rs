@@ -7,6 +7,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use crate::cli::exit::{Exit, Failure};
@@ -14,6 +15,7 @@ use crate::cli::lines::Lines;
 use crate::{audit, limits};
 
 static LINES: OnceLock<Arc<Lines>> = OnceLock::new();
+static IS_FAILING: AtomicBool = AtomicBool::new(false);
 
 /// Checks that the file can be written, and returns its writer.
 pub fn start(path: &Path) -> Result<Arc<Lines>, Failure> {
@@ -29,10 +31,16 @@ pub fn start(path: &Path) -> Result<Arc<Lines>, Failure> {
     };
     let start = || {
         Lines::start("audit", limits::AUDIT_BYTES_MAX, move |lines, dropped| {
-            file.write(lines, dropped)
+            file.write(lines, dropped);
+            IS_FAILING.store(dropped > 0 || file.lost > 0, Ordering::Relaxed);
         })
     };
     Ok(Arc::clone(LINES.get_or_init(start)))
+}
+
+/// Whether lines were lost at the last write.
+pub fn is_failing() -> bool {
+    IS_FAILING.load(Ordering::Relaxed)
 }
 
 /// Call this at the end of the program.

@@ -140,7 +140,7 @@ impl Global {
             self.tls_node_name.as_deref(),
             self.token_file.as_deref(),
         )?;
-        let own = credentials.tls.as_ref().and_then(Tls::certificate);
+        let own = credentials.tls.as_ref().and_then(Tls::first_to_expire);
         if let Some(warning) = own.and_then(|own| own.expiry_warning(SystemClock.wall())) {
             output::note(warning);
         }

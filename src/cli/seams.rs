@@ -84,6 +84,7 @@ pub async fn serve_clients(
         exporter: api::Exporter::new(node.node(), &config.data_dir, network.security.credentials.tls.clone()),
         security_status,
         open_probes: config.security.open_probes,
+        any_host: config.security.tls_dir.is_some() || config.security.is_insecure,
         spawn: Arc::new(FailStop(Arc::new(TokioSpawn))),
         seed: entropy()?,
     };

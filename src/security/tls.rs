@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
-use super::{Certificate, FileError};
+use super::FileError;
 use crate::clock::{Clock as _, SystemClock};
 use crate::limits::CERTIFICATE_CHECK_INTERVAL;
 pub(super) use configs::explain;
@@ -54,6 +54,8 @@ impl Tls {
     pub const CERTIFICATE: &str = "tls.crt";
     /// The file with the key of the own certificate.
     pub const KEY: &str = "tls.key";
+    /// The beginning of the name of a CA that `kapu certs` has created. Its revocation lists only grow.
+    pub const OWN_CA_PREFIX: &str = "kapu CA ";
 
     /// Reads the files of a client. It accepts servers whose certificates have the DNS name `node_name`.
     ///
@@ -87,6 +89,7 @@ impl Tls {
 
     fn load_as(role: Role, folder: &Path, node_name: &str) -> Result<Self, FileError> {
         let configs = Configs::new(Files::read(folder)?, role, node_name)?;
+        configs.refusal.clone().map_or(Ok(()), Err)?;
         #[cfg(feature = "node")]
         revocations::check(&configs.files, &configs.files)?;
         Ok(Self(Arc::new(Shared {
@@ -121,6 +124,9 @@ impl Tls {
             return Ok(false);
         }
         let configs = Configs::new(files, shared.role, &shared.node_name)?;
+        // A node whose own certificate is revoked or has expired must still refuse revoked clients and peers.
+        let only_revokes = configs.files.pair == old.files.pair && configs.files.ca == old.files.ca;
+        configs.refusal.clone().filter(|_| !only_revokes).map_or(Ok(()), Err)?;
         #[cfg(feature = "node")]
         revocations::check(&configs.files, &old.files)?;
         *shared.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(configs);
@@ -135,10 +141,21 @@ impl Tls {
         files.ca.clone() + files.revoked.as_deref().unwrap_or_default()
     }
 
-    /// The own certificate.
+    /// The own certificate, or an intermediate one if that expires earlier.
+    #[cfg(feature = "node")]
     #[must_use]
-    pub fn certificate(&self) -> Option<Certificate> {
-        self.configs().own.clone()
+    pub fn first_to_expire(&self) -> Option<super::Certificate> {
+        self.configs()
+            .chain
+            .iter()
+            .cloned()
+            .min_by_key(super::Certificate::expires_at)
+    }
+
+    /// Whether the certificate of this node was revoked or had expired at the last change of the files.
+    #[must_use]
+    pub fn is_refused(&self) -> bool {
+        self.configs().refusal.is_some()
     }
 
     /// A client has no task that reloads its files, so it does that before it connects.

@@ -7,6 +7,7 @@ import shutil
 import socket
 import ssl
 import subprocess
+import time
 
 import grpc
 import pytest
@@ -270,3 +271,72 @@ def test_a_stranger_starts_only_a_few_calls(tmp_path, calls):
         node.reload()
         node.logs("SIGHUP")
     assert 0 < node.log.read_text().count("a client is refused") < 100
+
+
+def test_a_revoked_node_refuses_revoked_clients(tmp_path):
+    """Symptom: a node refused each list that had its own certificate, and so all later revocations."""
+    with SecureCluster(tmp_path, []) as cluster:
+        node, user = cluster.nodes[0], cluster.with_certificate("user")
+        # These clients do not know that the node is revoked.
+        user, admin = (User(cluster.trusting(f"{one.folder}/tls.crt", f"{one.folder}/tls.key")) for one in (user, cluster.admin))
+        shutil.copytree(cluster.certs, tmp_path / "copy")
+        for name in "node-1", "user":
+            kapu("certs", "revoke", tmp_path / "copy", name)
+        shutil.copy(tmp_path / "copy/ca.crl", node.tls_dir)
+        poll(lambda: "\nkapu_security_warning 1" in node.get("/metrics").text)
+        assert "CertificateRevoked" in user.run(node, "status", code=77)
+        assert "other nodes refuse its certificate" in admin.run(node, "status", "--check", code=1)
+
+
+def test_an_old_copy_of_the_ca_undoes_no_revocation(tmp_path):
+    with SecureCluster(tmp_path, []) as cluster:
+        node, user = cluster.nodes[0], cluster.with_certificate("user")
+        kapu("certs", "client", cluster.certs, "other")
+        shutil.copytree(cluster.certs, tmp_path / "old")
+        kapu("certs", "revoke", cluster.certs, "user")
+        node.logs("the new certificates are in use")
+        kapu("certs", "revoke", tmp_path / "old", "other")
+        shutil.copy(tmp_path / "old/ca.crl", node.tls_dir)
+        node.logs("an old copy of the folder")
+        assert "CertificateRevoked" in user.run(node, "status", code=77)
+
+
+@pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
+def test_an_intermediate_certificate_that_expires_is_reported(tmp_path):
+    cluster = SecureCluster(tmp_path, [])
+    certs, node = cluster.certs, cluster.nodes[0]
+
+    def issue(name, *options):
+        request = f"openssl req -x509 -newkey ed25519 -nodes -keyout {name}.key -out {name}.crt -subj /CN={name}"
+        subprocess.run([*request.split(), *options], cwd=certs, check=True)
+
+    issue("root")
+    issue("middle", "-CA", "root.crt", "-CAkey", "root.key")
+    leaf = ["-addext", "basicConstraints=CA:FALSE", "-addext", "subjectAltName=DNS:node.kapu.internal,IP:127.0.0.1"]
+    issue("leaf", "-CA", "middle.crt", "-CAkey", "middle.key", "-days", "365", *leaf)
+    for folder in node.tls_dir, cluster.admin.folder:
+        (folder / "ca.crt").write_text((certs / "ca.crt").read_text() + (certs / "root.crt").read_text())
+    (node.tls_dir / "tls.crt").write_text((certs / "leaf.crt").read_text() + (certs / "middle.crt").read_text())
+    shutil.copy(certs / "leaf.key", node.tls_dir / "tls.key")
+    with cluster:
+        lines = node.get("/metrics").text.splitlines()
+        (end,) = (float(line.split()[1]) for line in lines if line.startswith("kapu_certificate_expiry"))
+    # The default of openssl is 30 days.
+    assert end < time.time() + 31 * 86_400
+
+
+def test_an_audit_log_that_loses_lines_fails_the_check(tmp_path):
+    folder = tmp_path / "audit"
+    folder.mkdir()
+    with Cluster(tmp_path, ["--audit-log", folder / "log"]) as cluster:
+        node = cluster.nodes[0]
+        folder.rename(tmp_path / "gone")
+        node.post("/v1/lock", resource="a", owner="x", ttl_ms=LONG_MS)
+        poll(lambda: "\nkapu_security_warning 1" in node.get("/metrics").text)
+        assert "audit log loses lines" in kapu("status", "--check", "--endpoints", node.address, code=1)
+
+
+def test_another_web_site_cannot_read_locks(cluster):
+    """Symptom: a site that pointed its name to 127.0.0.1 could list all holders through the browser of a visitor."""
+    for host, status in ("evil.example:2070", 403), ("localhost:2070", 200), ("[::1]", 200):
+        assert cluster.nodes[0].send("GET", "/v1/locks", headers={"Host": host}).status_code == status

@@ -103,13 +103,13 @@ impl Exporter {
         );
         out.register(
             "kapu_security_warning",
-            "1 if `kapu status` warns about the certificate or the access file of this node",
+            "1 if `kapu status` warns about the certificate, the access file or the audit log of this node",
             gauge(!status.security.warning.is_empty()),
         );
-        if let Some(end) = self.tls.as_ref().and_then(|tls| tls.certificate()?.expires_at()) {
+        if let Some(end) = self.tls.as_ref().and_then(|tls| tls.first_to_expire()?.expires_at()) {
             out.register(
                 "kapu_certificate_expiry_timestamp_seconds",
-                "The end of the certificate of this node",
+                "The end of the certificate of this node, or of an intermediate one if that is earlier",
                 gauge(end),
             );
         }

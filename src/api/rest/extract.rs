@@ -1,19 +1,16 @@
 //! Reads bodies and query strings within their limits, and reports each mistake as a [`Problem`].
 
-use std::net::IpAddr;
-
 use axum::body::{Body, to_bytes};
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, HOST, ORIGIN};
+use http::header::{CONTENT_TYPE, ORIGIN};
 use http::request::Parts;
-use http::uri::Authority;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::problem::{Kind, Problem};
-use crate::api::Entrance;
+use crate::api::{Entrance, host};
 use crate::clock::{Clock, SystemClock};
 use crate::limits::{BODY_BYTES_MAX, BODY_TIME_MAX};
 
@@ -58,14 +55,11 @@ pub async fn read(request: Request) -> Result<Bytes, Problem> {
     Err(Problem::new(Kind::InvalidInput, detail))
 }
 
-/// The origin of the web page of this node. Without TLS, a host name proves nothing: another site can point its own
-/// name to this node (DNS rebinding).
+/// The origin of the web page of this node; `None` if it may belong to another site.
 fn own_origin(request: &Request) -> Option<String> {
-    let from_header = || Authority::try_from(request.headers().get(HOST)?.as_bytes()).ok();
-    let authority = request.uri().authority().cloned().or_else(from_header)?;
+    let authority = host::of(request)?;
     let origin = request.extensions().get::<Entrance>()?.url_of(authority.as_str());
-    let host = authority.host().trim_matches(['[', ']']);
-    (origin.starts_with("https:") || host == "localhost" || host.parse::<IpAddr>().is_ok()).then_some(origin)
+    (origin.starts_with("https:") || host::is_fixed(&authority)).then_some(origin)
 }
 
 pub fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {

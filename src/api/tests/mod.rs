@@ -145,6 +145,7 @@ struct Served {
 fn options() -> Options {
     Options {
         open_probes: false,
+        any_host: true,
         security_status: watch::channel(SecurityStatus::default()).1,
         reflection: true,
         exporter: None,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::cli::audit_file;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::fail_stop::FailStop;
 use crate::cli::settings::ServeConfig;
@@ -20,7 +21,8 @@ use crate::status::SecurityStatus;
 /// How often the files are read. Notifications of the system would miss the links that Kubernetes exchanges.
 const POLL: Duration = Duration::from_millis(500);
 
-/// Reads the files, and starts to reload them. If there are any, SIGHUP reloads them and does not stop the node.
+/// Reads the files, and starts to reload them. If there are any, or an audit log, SIGHUP reloads them and does not stop
+/// the node.
 pub fn start(
     config: &ServeConfig,
     signals: &mut Signals,
@@ -33,10 +35,11 @@ pub fn start(
         .map(|folder| Tls::load_for_node(folder, &settings.node_name))
         .transpose()?;
     let (publisher, status) = watch::channel(SecurityStatus::default());
-    if tls.is_none() && settings.access.is_none() {
+    let is_open = tls.is_none() && settings.access.is_none();
+    if is_open && settings.audit_log.is_none() {
         return Ok((Security::default(), status));
     }
-    if settings.access.is_none() {
+    if tls.is_some() && settings.access.is_none() {
         tracing::warn!("without --access, this node refuses all clients except the certificate `admin`");
     }
     let credentials = tls
@@ -58,7 +61,10 @@ pub fn start(
     };
     reloader.reload_access(true)?;
     reloader.publish(false);
-    let security = Security::new(credentials, reloader.list.clone());
+    let security = match is_open {
+        true => Security::default(),
+        false => Security::new(credentials, reloader.list.clone()),
+    };
     let (mut hangups, (request, requests)) = (signals.take_hangups()?, mpsc::sync_channel(1));
     let forward = async move {
         while hangups.recv().await.is_some() {
@@ -153,17 +159,27 @@ impl Reloader {
         let expiry = self
             .tls
             .as_ref()
-            .and_then(|tls| tls.certificate()?.expiry_warning(SystemClock.wall()));
+            .and_then(|tls| tls.first_to_expire()?.expiry_warning(SystemClock.wall()));
         if let Some(warning) = expiry.as_ref().filter(|_| expiry != self.expiry_warning) {
             tracing::warn!("{warning}");
         }
         self.expiry_warning.clone_from(&expiry);
-        let refusal = has_refused.then(|| "it has refused a new file, and uses the old one; see its log".to_owned());
+        let is_revoked = self.tls.as_ref().is_some_and(Tls::is_refused);
+        let warnings = [
+            is_revoked.then_some("other nodes refuse its certificate; give it a new one"),
+            has_refused.then_some("it has refused a new file, and uses the old one; see its log"),
+            audit_file::is_failing().then_some("its audit log loses lines; see its log"),
+            expiry.as_deref(),
+        ];
         let trust = self.tls.as_ref().map(Tls::trust);
         let in_use: String = trust.into_iter().chain(self.applied.clone()).collect();
         self.publisher.send_replace(SecurityStatus {
-            hash: xxh3_64(in_use.as_bytes()),
-            warning: refusal.or(expiry).unwrap_or_default(),
+            hash: if in_use.is_empty() {
+                0
+            } else {
+                xxh3_64(in_use.as_bytes())
+            },
+            warning: Vec::from_iter(warnings.into_iter().flatten()).join(". Also, "),
         });
     }
 }

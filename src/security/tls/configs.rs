@@ -89,7 +89,7 @@ impl Trust {
             ));
         }
         let verified = self.verify_server(chain).and_then(|()| self.verify_client(chain));
-        verified.map_err(|error| format!("other nodes would refuse it: {}", explain(&error)))
+        verified.map_err(|error| format!("other nodes refuse it: {}", explain(&error)))
     }
 }
 
@@ -114,7 +114,11 @@ pub fn explain(error: &Error) -> String {
 pub struct Configs {
     pub files: Files,
     pub trust: Trust,
-    pub own: Option<Certificate>,
+    /// The own certificate, then the intermediate ones.
+    #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only nodes parse dates"))]
+    pub chain: Vec<Certificate>,
+    /// Why other nodes refuse that chain, if it is that of a node.
+    pub refusal: Option<FileError>,
     pub client: ClientConfig,
     /// `None` without an own certificate.
     #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only nodes accept connections"))]
@@ -138,11 +142,8 @@ impl Configs {
         let provider = Arc::new(provider);
         let (trust, own) = (Trust::new(&files, node_name, &provider)?, files.own(&provider)?);
         let chain = own.as_ref().map_or(&[][..], |own| &own.cert);
-        if role == Role::Node {
-            trust
-                .verify_node(chain)
-                .map_err(|reason| files.error(Tls::CERTIFICATE, reason))?;
-        }
+        let refusal = (role == Role::Node).then(|| trust.verify_node(chain).err()).flatten();
+        let refusal = refusal.map(|reason| files.error(Tls::CERTIFICATE, reason));
         let resolver = own.clone().map(|own| Arc::new(SingleCertAndKey::from(own)));
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
@@ -165,11 +166,12 @@ impl Configs {
             server.send_tls13_tickets = 0;
             Arc::new(server)
         });
-        let own = trust.certificate(chain);
+        let chain = chain.chunks(1).filter_map(|one| trust.certificate(one)).collect();
         Ok(Self {
             files,
             trust,
-            own,
+            chain,
+            refusal,
             client,
             server,
         })

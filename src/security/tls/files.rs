@@ -37,9 +37,9 @@ impl Files {
         })
     }
 
-    /// The parts of these files that may be valid alone, completed with the `old` ones. A wrong key must not delay a
-    /// revocation, and a wrong revocation list must not delay a renewal.
-    pub fn parts(&self, old: &Self) -> [Self; 2] {
+    /// The parts of these files that may be valid alone, completed with the `old` ones. A wrong key or CA must not
+    /// delay a revocation, and a wrong revocation list must not delay a renewal.
+    pub fn parts(&self, old: &Self) -> [Self; 3] {
         [
             Self {
                 pair: old.pair.clone(),
@@ -48,6 +48,10 @@ impl Files {
             Self {
                 revoked: old.revoked.clone(),
                 ..self.clone()
+            },
+            Self {
+                revoked: self.revoked.clone(),
+                ..old.clone()
             },
         ]
     }

@@ -16,11 +16,18 @@ pub fn check(new: &Files, old: &Files) -> Result<(), FileError> {
 }
 
 fn compare(new: &Files, old: &Files) -> Result<(), String> {
-    let (retired, lists) = (&subjects(old) - &subjects(new), versions(new)?);
-    for (issuer, version) in versions(old)?.iter().filter(|(issuer, _)| !retired.contains(*issuer)) {
-        if lists.get(issuer) < Some(version) {
+    let (retired, new) = (&subjects(old) - &subjects(new), lists(new)?);
+    for (issuer, old) in lists(old)?.iter().filter(|(issuer, _)| !retired.contains(*issuer)) {
+        let Some(new) = new.get(issuer).filter(|new| new.version >= old.version) else {
             return Err(format!(
                 "the list of {issuer} is missing, or older than the one in use; the file needs the newest list of each CA"
+            ));
+        };
+        // Other CAs take expired certificates from their lists.
+        if issuer.starts_with(&format!("CN={}", Tls::OWN_CA_PREFIX)) && !new.serials.is_superset(&old.serials) {
+            return Err(format!(
+                "the list of {issuer} lacks certificates that are revoked. It was made in an old copy of the folder of the CA; use the \
+                 latest copy, or repeat the missing revocations"
             ));
         }
     }
@@ -38,18 +45,31 @@ fn subjects(files: &Files) -> BTreeSet<String> {
         .collect()
 }
 
-/// The number and the time of the list of each issuer.
-fn versions(files: &Files) -> Result<BTreeMap<String, (Option<BigUint>, i64)>, String> {
-    let (text, mut versions) = (files.revoked.as_deref().unwrap_or_default(), BTreeMap::new());
+struct List {
+    /// Its number and its time.
+    version: (Option<BigUint>, i64),
+    serials: BTreeSet<BigUint>,
+}
+
+/// The list of each issuer.
+fn lists(files: &Files) -> Result<BTreeMap<String, List>, String> {
+    let (text, mut lists) = (files.revoked.as_deref().unwrap_or_default(), BTreeMap::new());
     for der in CertificateRevocationListDer::pem_slice_iter(text.as_bytes()).flatten() {
         let (_, list) = parse_x509_crl(&der).map_err(|error| error.to_string())?;
         let version = (list.crl_number().cloned(), list.last_update().timestamp());
-        if versions.insert(list.issuer().to_string(), version).is_some() {
+        let serials = list
+            .iter_revoked_certificates()
+            .map(|one| one.serial().clone())
+            .collect();
+        if lists
+            .insert(list.issuer().to_string(), List { version, serials })
+            .is_some()
+        {
             return Err(format!(
                 "it has two lists of {}; keep only the newest one",
                 list.issuer()
             ));
         }
     }
-    Ok(versions)
+    Ok(lists)
 }
