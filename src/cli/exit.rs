@@ -32,8 +32,9 @@ pub enum Exit {
     LockLost,
     /// 77: the cluster does not know the client, or the client lacks a permission.
     Denied,
-    /// 78: the data directory of a node is damaged or refused: an operator must read the last message, and decide.
-    DiskRefused,
+    /// 78: a restart of the node does not help, for example because its data directory is damaged or refused. An
+    /// operator must read the last message, and decide.
+    NeedsOperator,
     /// 124: the command was stopped after the time that it may run, as with `timeout`.
     TimeOver,
     /// 126: the command cannot be executed.
@@ -60,7 +61,7 @@ impl Exit {
             Self::NotHad => 75,
             Self::LockLost => 76,
             Self::Denied => 77,
-            Self::DiskRefused => 78,
+            Self::NeedsOperator => 78,
             Self::TimeOver => 124,
             Self::NotExecutable => 126,
             Self::NotFound => 127,
@@ -157,7 +158,7 @@ mod tests {
             (Exit::NodeFailed, 74),
             (Exit::NotHad, 75),
             (Exit::LockLost, 76),
-            (Exit::DiskRefused, 78),
+            (Exit::NeedsOperator, 78),
             (Exit::TimeOver, 124),
             (Exit::NotExecutable, 126),
             (Exit::NotFound, 127),

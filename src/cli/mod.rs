@@ -27,6 +27,7 @@ pub mod output;
 pub mod print;
 pub mod recover;
 pub mod restore;
+mod rivals;
 pub mod seams;
 pub mod serve;
 pub mod settings;
@@ -57,7 +58,7 @@ const EXIT_CODES: &str = "Exit codes:
   0 success, yes          1 no, or could not start   2 invalid arguments
   69 not reachable        70 outcome not known       74 the node failed
   75 lock not acquired    76 lock lost               77 not permitted
-  78 the node must be replaced    124 stopped by --at-most    126, 127 command cannot run
+  78 the node needs an operator   124 stopped by --at-most    126, 127 command cannot run
   `lock`, `elect` and `dev` exit with the code of their command.
 
 Start a cluster on this machine and run a command under a lock:
@@ -162,8 +163,8 @@ Example, add a fourth node to them:
 
 `kapu certs` creates these folders. In a network that you trust, give --insecure instead.
 
-Exits with 78 when the other nodes refuse its data directory, or when the data is corrupt.
-The node must then be replaced and not restarted. For systemd: RestartPreventExitStatus=78.
+Exits with 78 when a restart does not help: its data directory is refused or corrupt, or its
+version is too old. Its last message says what to do. For systemd: RestartPreventExitStatus=78.
 
 A flag overrides its KAPU_* variable, which overrides --config, which overrides the default."
     )]

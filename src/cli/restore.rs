@@ -1,6 +1,5 @@
 //! `kapu restore`: creates the first node of a new cluster from a backup.
 
-pub(super) mod rivals;
 mod summary;
 
 use std::fmt::Display;
@@ -12,6 +11,7 @@ use std::time::Duration;
 use crate::admin::BackupHeader;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{Output, note};
+use crate::cli::rivals::OldCluster;
 use crate::cli::{duration, seams};
 use crate::clock::{Clock as _, SystemClock, millis};
 use crate::limits;
@@ -19,9 +19,13 @@ use crate::lock::Restoration;
 use crate::network::GrpcNetwork;
 use crate::node::{InitialState, restore};
 use crate::security::Credentials;
+use crate::status::NodeStatus;
 use crate::types::FencingToken;
 use crate::wire::backup::{BackupDecoder, MAGIC};
 use summary::{NewCluster, Summary};
+
+/// The name of a cluster from `--rehearsal`.
+const REHEARSAL: &str = "rehearsal";
 
 /// Arguments of `kapu restore`.
 #[derive(Debug, clap::Args)]
@@ -53,7 +57,8 @@ pub struct RestoreArgs {
     /// Needed if the backup is not of the latest cluster: a number above all tokens granted so far
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(..=limits::FIRST_TOKEN_MAX))]
     first_token: Option<u64>,
-    /// Create a cluster for a test, while the old one still runs; the clients of the old one never continue with it
+    /// Create a cluster named `rehearsal` for a test, while the old one still runs; the clients of the old one never
+    /// continue with it
     #[arg(long)]
     rehearsal: bool,
 }
@@ -78,15 +83,18 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
         .finish(first_token, millis(pause))
         .map_err(|error| args.unusable(error))?;
     if let Some(data_dir) = data_dir {
-        let (old, partitions, is_successor) = (header.status, rows.len(), !args.rehearsal);
+        let (mut old, partitions, is_successor) = (header.status, rows.len(), !args.rehearsal);
         if is_successor {
-            rivals::check_before_restore(&old, credentials).await?;
-            rivals::remember(&old, data_dir)?;
+            guard_against_rivals(&old, data_dir, credentials).await?;
+        } else {
+            // Nodes and clients that search for the old cluster by its name must not find this one.
+            REHEARSAL.clone_into(&mut old.cluster);
         }
         note(format_args!(
             "writing {partitions} partitions to {}",
             data_dir.display()
         ));
+        let name = old.cluster.clone();
         let state = InitialState {
             old,
             is_successor,
@@ -97,6 +105,7 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
         let advice = "Empty the data directory before you try again";
         let cluster = cluster.map_err(|error| Failure::new(Exit::No, format_args!("{error}. {advice}")))?;
         summary.restored = Some(NewCluster {
+            cluster: name,
             cluster_id: cluster.to_string(),
             partitions,
             first_token: first_token.0,
@@ -104,6 +113,21 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
         });
     }
     output.print(&summary).and(Ok(Exit::Yes))
+}
+
+async fn guard_against_rivals(old: &NodeStatus, data_dir: &Path, credentials: Credentials) -> Result<(), Failure> {
+    let old = OldCluster {
+        name: &old.cluster,
+        id: old.cluster_id,
+        nodes: old
+            .nodes
+            .iter()
+            .map(|info| (info.node, info.client_address.clone()))
+            .collect(),
+        advice: "Both clusters would grant the same locks. Stop all old nodes, or give --rehearsal for a test",
+    };
+    old.check_stopped(credentials).await?;
+    old.remember(data_dir)
 }
 
 impl RestoreArgs {

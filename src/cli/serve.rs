@@ -1,7 +1,7 @@
 //! `kapu serve`: runs one node in this process until SIGINT or SIGTERM.
 //!
-//! The exit code is 0 after a signal, 1 if the node could not start, 74 if it failed while running, and 78 if its data
-//! directory cannot be used any more: then a service manager must not restart it.
+//! The exit code is 0 after a signal, 1 if the node could not start, 74 if it failed while running, and 78 if it needs
+//! an operator: then a service manager must not restart it.
 
 mod discover;
 mod join;
@@ -17,10 +17,9 @@ use tokio::sync::{oneshot, watch};
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{note, print};
-use crate::cli::restore::rivals;
 use crate::cli::settings::{ServeConfig, Settings};
 use crate::cli::signals::Signals;
-use crate::cli::{Global, logging, seams};
+use crate::cli::{Global, logging, rivals, seams};
 use crate::clock::{BoxFuture, Clock, SystemClock};
 use crate::config::{ConfigError, NodeConfig};
 use crate::env::{Env, Spawn, TokioSpawn};
@@ -224,7 +223,9 @@ fn check_cluster_id(config: &ServeConfig, home: Option<&Home>) -> Result<(), Fai
 /// The failure of a node that could not start. The exit code says whether another attempt can help.
 fn not_started(error: StartError) -> Failure {
     let exit = match &error {
-        StartError::Storage(StorageError::Corrupt { .. } | StorageError::Refused { .. }) => Exit::DiskRefused,
+        StartError::Storage(
+            StorageError::Corrupt { .. } | StorageError::Refused { .. } | StorageError::Newer { .. },
+        ) => Exit::NeedsOperator,
         _ => Exit::No,
     };
     Failure::new(exit, error)
@@ -237,7 +238,9 @@ fn ended(failure: NodeFailure) -> Result<Exit, Failure> {
             note(failure);
             Ok(Exit::Yes)
         }
-        NodeFailure::Refused(_) | NodeFailure::Conflict(..) => Err(Failure::new(Exit::DiskRefused, failure)),
+        NodeFailure::Refused(_) | NodeFailure::Conflict(..) | NodeFailure::TooOld(_) => {
+            Err(Failure::new(Exit::NeedsOperator, failure))
+        }
         failure => Err(Failure::new(Exit::NodeFailed, failure)),
     }
 }

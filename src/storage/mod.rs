@@ -296,6 +296,17 @@ pub enum StorageError {
         /// The reason of the other nodes, and what to do.
         reason: String,
     },
+    /// The cluster of the directory uses a feature level that this version does not know.
+    #[error(
+        "{file} uses features of level {level}, and this kapu knows them up to level {}; start the newer kapu that wrote it",
+        crate::types::FeatureLevel::CURRENT
+    )]
+    Newer {
+        /// The file.
+        file: String,
+        /// The level.
+        level: u64,
+    },
     /// The directory belongs to another node or cluster.
     #[error("{file} {reason}")]
     Mismatch {

@@ -25,7 +25,10 @@ async fn the_last_node_of_three_goes_on_alone_and_the_others_cannot_come_back() 
     // were started again afterwards.
     let output = recover(&cluster, NodeId(3), &["--yes"]).await;
     let (code, words) = (output.status.code(), stderr(&output));
-    assert!(code == Some(1) && words.contains("of this cluster runs at"), "{words}");
+    assert!(
+        code == Some(1) && words.contains("of the old cluster runs at"),
+        "{words}"
+    );
     for id in [NodeId(1), NodeId(2)] {
         cluster.kill(id);
     }
@@ -55,7 +58,7 @@ async fn the_last_node_of_three_goes_on_alone_and_the_others_cannot_come_back() 
     let output = recover(&cluster, NodeId(1), &["--yes"]).await;
     let (code, words) = (output.status.code(), stderr(&output));
     assert!(
-        code == Some(1) && words.contains("was already recovered: node 3"),
+        code == Some(1) && words.contains("was already recovered or restored as"),
         "{words}"
     );
 

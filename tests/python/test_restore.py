@@ -39,3 +39,38 @@ def test_a_second_restored_node_ends_and_the_first_shows_its_pause(tmp_path):
         second = Node(tmp_path / "other", 1, [])
         second.start()
         assert second.process.wait(TIMEOUT) == 78
+
+
+def test_a_restored_node_ends_beside_a_node_with_other_certificates(tmp_path):
+    with Cluster(tmp_path, []) as cluster:
+        node, file = back_up_and_lose_the_disk(cluster)
+        for machine in tmp_path, tmp_path / "other":
+            kapu("restore", file, "--pause=1h", "--data-dir", machine / "1")
+        cluster.heal()
+        kapu("certs", "init", tmp_path / "certs", "--nodes", "127.0.0.1")
+        second = Node(tmp_path / "other", 1, ["--tls-dir", tmp_path / "certs/node-1"])
+        second.start()
+        assert second.process.wait(TIMEOUT) == 78
+
+
+def test_of_two_recovered_nodes_the_second_ends(tmp_path):
+    """Symptom: an operator recovered each machine while none ran. Both clusters granted the same locks."""
+    with Cluster(tmp_path, [], []) as cluster:
+        first, second = cluster.nodes
+        poll(lambda: all("kapu_feature_level 2" in node.get("/metrics").text for node in cluster.nodes))
+        cluster.kill()
+        for node in cluster.nodes:
+            kapu("recover", "--yes", "--pause=1h", "--data-dir", tmp_path / str(node.number))
+        first.start()
+        poll(first.is_ready)
+        second.start()
+        assert second.process.wait(TIMEOUT) == 78
+
+
+def test_a_rehearsal_has_another_name(tmp_path):
+    """Symptom: a new node that searched for its cluster by name joined the rehearsal."""
+    with Cluster(tmp_path, []) as cluster:
+        node, file = back_up_and_lose_the_disk(cluster)
+        kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "1", "--rehearsal")
+        cluster.heal()
+        assert node.status()["cluster"] == "rehearsal"

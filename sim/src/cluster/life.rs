@@ -48,7 +48,7 @@ impl Cause {
     const fn of_storage(error: &StorageError) -> Self {
         match error {
             StorageError::Corrupt { .. } => Self::Corrupt,
-            StorageError::Mismatch { .. } => Self::Mismatch,
+            StorageError::Mismatch { .. } | StorageError::Newer { .. } => Self::Mismatch,
             StorageError::Refused { .. } => Self::Refused,
             StorageError::InUse { .. } | StorageError::Io { .. } => Self::Storage,
         }

@@ -46,7 +46,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.peer }} of {{ $labels.job }} is down or cut off, or its disk hangs."
-          description: "Read its log, and start it with its data directory. After exit code 78, replace it."
+          description: "Read its log, and start it with its data directory. After exit code 78, do what its last message says."
 
       - alert: KapuNodeNotScraped
         expr: up == 0 and on (job) kapu_ready

@@ -24,6 +24,7 @@ pub struct Summary {
 
 #[derive(Serialize)]
 pub struct NewCluster {
+    pub cluster: String,
     pub cluster_id: String,
     pub partitions: usize,
     pub first_token: u64,
@@ -67,11 +68,12 @@ impl Report for Summary {
         }
         let Some(new) = &self.restored else { return text };
         text += &format!(
-            "\nNode 1 is now the only node of the new cluster {}, with {} partitions. Do not restore on further machines.\n\
+            "\nNode 1 is now the only node of the new cluster {} ({}), with {} partitions. Do not restore on further machines.\n\
              It grants no locks in the first {} after its start, and then tokens from {} on.\n\
              If clients have seen a greater token, because the old cluster was recovered or restored after this backup, start it with --first-token.\n\
-             1. Start it without --peers and --node-id: kapu serve --data-dir DIR --listen CLIENT_ADDR --peer-listen PEER_ADDR\n\
-             2. Add the other nodes, each with an empty data directory: kapu serve --join CLIENT_ADDR ...\n",
+             1. Start it without --peers and --node-id: kapu serve --cluster {0} --data-dir DIR --listen CLIENT_ADDR --peer-listen PEER_ADDR\n\
+             2. Add the other nodes, each with an empty data directory: kapu serve --cluster {0} --join CLIENT_ADDR ...\n",
+            new.cluster,
             new.cluster_id,
             new.partitions,
             time(new.pause_ms),

@@ -101,6 +101,12 @@ impl NamedDatabase {
         StorageError::corrupt(&self.file, reason.into())
     }
 
+    /// An error for a file whose cluster uses this unknown feature level.
+    pub fn newer(&self, level: u64) -> StorageError {
+        let file = self.file.clone();
+        StorageError::Newer { file, level }
+    }
+
     /// An error for a file that belongs to another node or cluster.
     pub fn mismatch(&self, reason: impl Into<String>) -> StorageError {
         StorageError::Mismatch {

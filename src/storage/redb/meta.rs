@@ -96,7 +96,7 @@ impl<'t> Meta<'t> {
     /// Checks that this version of kapu supports the file, and returns its storage id.
     ///
     /// # Errors
-    /// [`StorageError::Mismatch`] with both formats or levels, and what to do.
+    /// [`StorageError::Mismatch`] with both formats and what to do, or [`StorageError::Newer`].
     pub fn check_format(&self) -> Result<StorageId, StorageError> {
         let format: u64 = self.number("format")?;
         if format < FORMAT {
@@ -113,10 +113,7 @@ impl<'t> Meta<'t> {
         }
         let level = self.number(FEATURE_LEVEL)?;
         if level > u64::from(FeatureLevel::CURRENT.0) {
-            return Err(self.database.mismatch(format!(
-                "uses features of level {level}, and this kapu knows them up to level {}; start the newer kapu that wrote it",
-                FeatureLevel::CURRENT
-            )));
+            return Err(self.database.newer(level));
         }
         Ok(StorageId(self.number("storage_id")?))
     }

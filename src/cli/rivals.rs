@@ -1,0 +1,211 @@
+//! The search for a rival of a restored or recovered cluster.
+//!
+//! A rival is another cluster with the same name, at the addresses of the old nodes. It would grant the same locks. It
+//! may be the old cluster, an empty one that its nodes have founded, or a second new one. An operator may restore or
+//! recover on all machines before any of them runs, so the new node looks again while it is alone.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::note;
+use crate::client::Client;
+use crate::clock::{Clock as _, SystemClock};
+use crate::error::CallError;
+use crate::limits::CONNECT_TIMEOUT;
+use crate::node::NodeHandle;
+use crate::security::Credentials;
+use crate::status::NodeStatus;
+use crate::types::{ClusterId, NodeId};
+
+/// The file in the new data directory with the addresses.
+const OLD_NODES: &str = "old-nodes";
+const CHECK_EVERY: Duration = Duration::from_secs(5);
+
+/// The cluster that is being replaced.
+pub struct OldCluster<'a> {
+    pub name: &'a str,
+    pub id: ClusterId,
+    /// The client addresses; empty if one is not known.
+    pub nodes: BTreeMap<NodeId, String>,
+    /// What to do if one of its nodes runs.
+    pub advice: &'a str,
+}
+
+impl OldCluster<'_> {
+    fn addresses(&self) -> impl Iterator<Item = &String> {
+        self.nodes.values().filter(|address| !address.is_empty())
+    }
+
+    /// Checks that no rival runs at the addresses of its nodes.
+    pub async fn check_stopped(&self, credentials: Credentials) -> Result<(), Failure> {
+        // The client addresses are written to the cluster map shortly after the cluster is founded.
+        for (node, _) in self.nodes.iter().filter(|(_, address)| address.is_empty()) {
+            note(format_args!(
+                "cannot check whether node {node} runs: its address is not known"
+            ));
+        }
+        let addresses: Vec<_> = self.addresses().cloned().collect();
+        if addresses.is_empty() {
+            return Ok(());
+        }
+        note(format_args!(
+            "checking whether the other nodes run: {}",
+            addresses.join(", ")
+        ));
+        let client = Client::connect_with(addresses, credentials).await?;
+        for (at, reply) in client.administrator().status().await {
+            let why = match &reply {
+                reply if is_rival(self.name, reply) => Some(self.describe(&at, reply)),
+                Ok(_) => None,
+                Err(error) => accepts_connections(&at).await.then(|| {
+                    format!(
+                        "a process at {at} accepts connections, but does not reply as a node ({}). A node that hangs may return, and continue the old cluster. \
+                         End that process, and run this command again",
+                        error.reason()
+                    )
+                }),
+            };
+            if let Some(why) = why {
+                return Err(Failure::new(Exit::No, format_args!("nothing was changed: {why}")));
+            }
+        }
+        Ok(())
+    }
+
+    fn describe(&self, address: &str, reply: &Result<NodeStatus, CallError>) -> String {
+        let found = match reply {
+            Ok(found) => found,
+            Err(error) => return format!("a node runs at {address}, and its cluster is not known: {error}"),
+        };
+        let (node, cluster) = (found.node_id, found.cluster_id);
+        if cluster == self.id {
+            format!("node {node} of the old cluster runs at {address}. {}", self.advice)
+        } else if found.predecessors.contains(&self.id) {
+            format!(
+                "the cluster was already recovered or restored as {cluster}. Add this machine to it, with an empty data directory: kapu serve --join {address}"
+            )
+        } else {
+            format!(
+                "another cluster with the same name, {cluster}, runs at {address}. If the old nodes have founded it on empty disks, stop all of them, and move their data directories away"
+            )
+        }
+    }
+
+    /// Stores the addresses for [`watch`].
+    #[expect(clippy::disallowed_methods, reason = "only the command line uses this file")]
+    pub fn remember(&self, data_dir: &Path) -> Result<(), Failure> {
+        let lines: String = self.addresses().map(|address| format!("{address}\n")).collect();
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(data_dir);
+        created
+            .and_then(|()| fs::write(data_dir.join(OLD_NODES), lines))
+            .map_err(|error| {
+                let advice = "it must belong to the user of the node, who runs this command";
+                Failure::new(
+                    Exit::No,
+                    format_args!("cannot write to {}: {error}; {advice}", data_dir.display()),
+                )
+            })
+    }
+}
+
+/// A node with other certificates does not say its name, so it counts as a rival.
+fn is_rival(name: &str, reply: &Result<NodeStatus, CallError>) -> bool {
+    match reply {
+        Ok(found) => found.cluster == name && found.cluster_id != ClusterId::default(),
+        Err(error) => error.unauthenticated().is_some(),
+    }
+}
+
+/// Whether a process listens at `address`. The system accepts connections for a process that hangs.
+async fn accepts_connections(address: &str) -> bool {
+    tokio::select! {
+        biased;
+        connected = TcpStream::connect(address) => connected.is_ok(),
+        () = SystemClock.sleep(CONNECT_TIMEOUT) => false,
+    }
+}
+
+/// Looks for rivals until another node has joined this one. Call this when the node listens, so that two nodes that
+/// start together cannot both miss the other.
+///
+/// # Errors
+/// If a rival is found at the start or during the pause. Later, clients may depend on this node, so it only logs.
+pub async fn watch(node: NodeHandle, data_dir: &Path, credentials: Credentials) -> Result<(), Failure> {
+    let file = data_dir.join(OLD_NODES);
+    let addresses = fs::read_to_string(&file).unwrap_or_default();
+    // With --access and without TLS, this node would refuse its own request.
+    let own_address = &node.config().client_address;
+    let addresses: Vec<_> = addresses
+        .split_whitespace()
+        .filter(|address| address != own_address)
+        .collect();
+    if addresses.is_empty() {
+        return Ok(());
+    }
+    let client = Client::connect_with(addresses, credentials).await?;
+    for round in (0_u64..).take_while(|_| node.map().nodes.len() <= 1) {
+        let (replies, own) = (client.administrator().status().await, node.status());
+        let is_own = |found: &NodeStatus| found.cluster_id == own.cluster_id;
+        let mut others = replies.iter().filter(|(_, reply)| !reply.as_ref().is_ok_and(is_own));
+        if let Some((address, reply)) = others.find(|(_, reply)| is_rival(&own.cluster, reply)) {
+            let rival = match reply {
+                Ok(_) => "another cluster with its name",
+                Err(_) => "a node with other certificates",
+            };
+            let why = format!(
+                "this node was restored or recovered, but {rival} runs at {address}, and both may grant the same locks. Keep only one of them, and \
+                 add all other machines to it with empty data directories and --join. Only if no client can ever reach both, delete the file {} \
+                 and start this node again",
+                file.display()
+            );
+            if round == 0 || own.pause_seconds() > 0 {
+                return Err(Failure::new(Exit::NeedsOperator, why));
+            }
+            tracing::error!("{why}");
+        }
+        SystemClock.sleep(CHECK_EVERY).await;
+    }
+    // If the file stays, the next start deletes it.
+    drop(fs::remove_file(file));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Symptom: two remaining nodes of one cluster were recovered, and both new clusters granted the same locks. The
+    /// same happened when the majority of the old nodes came back.
+    /// Cause: `kapu recover` checked only its own data directory.
+    #[test]
+    fn a_cluster_is_not_replaced_beside_itself_or_its_successor() {
+        let old = OldCluster {
+            name: "kapu",
+            id: ClusterId(7),
+            nodes: BTreeMap::new(),
+            advice: "",
+        };
+        let objection = |name: &str, cluster, predecessors: &[u64]| {
+            let reply = Ok(NodeStatus {
+                node_id: NodeId(2),
+                cluster: name.to_owned(),
+                cluster_id: ClusterId(cluster),
+                predecessors: predecessors.iter().copied().map(ClusterId).collect(),
+                ..NodeStatus::default()
+            });
+            is_rival(old.name, &reply).then(|| old.describe("b:1", &reply))
+        };
+        let living = objection("kapu", 7, &[]).unwrap();
+        assert!(living.contains("node 2 of the old cluster runs at b:1"), "{living}");
+        let successor = objection("kapu", 9, &[8, 7]).unwrap();
+        assert!(successor.contains("kapu serve --join b:1"), "{successor}");
+        assert!(objection("kapu", 8, &[5]).unwrap().contains("the same name"));
+        assert_eq!((objection("kapu", 0, &[]), objection("other", 8, &[5])), (None, None));
+    }
+}
