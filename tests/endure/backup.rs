@@ -45,7 +45,9 @@ pub async fn run(args: &Args) {
     phases.end(&load, "two nodes join");
     load.stop().await;
     check(&client, &taken, &phases).await;
-    let listed = cluster.run_kapu(&["list", "held-"]).await;
+    let listed = cluster
+        .run_kapu(&["list", "held-", "--limit", &(args.locks + 1).to_string()])
+        .await;
     let count = stdout(&listed).lines().filter(|line| line.starts_with("held-")).count();
     assert_eq!(count as u64, args.locks);
     phases.say(format_args!("all {count} locks are listed"));

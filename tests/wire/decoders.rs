@@ -55,6 +55,7 @@ pub fn decoders() -> Vec<Decoder> {
         of_the_map(),
         of_clients_and_nodes(),
         of_administrators(),
+        crate::backup::decoders(),
         crate::security::decoders(&of_peers_and_disk()[0].good),
     ];
     groups.into_iter().flatten().collect()

@@ -4,6 +4,7 @@
 //! `KAPU_FUZZ_ONLY` selects the decoders whose names contain its text. The results for
 //! valid data are tested in the modules of the decoders.
 
+mod backup;
 mod decoders;
 mod security;
 
