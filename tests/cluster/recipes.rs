@@ -100,7 +100,7 @@ async fn workers_have_numbers_and_readers_share() {
     let [reader, writer] = [(); 2].map(|()| commands.next().expect("two commands"));
     let writer = writer
         .replace("./rebuild-catalogue.sh", "echo alone")
-        .replace("--", "--wait 0s --");
+        .replace("--wait forever", "--wait 0s");
     let inner = format!("{}; {writer}", reader.replace("./serve-catalogue.sh", "echo shared"));
     let kapu = env!("CARGO_BIN_EXE_kapu");
     let both = format!(
