@@ -58,6 +58,7 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
         name: &home.cluster,
         id: home.cluster_id,
         nodes: others,
+        data_dir: &args.data_dir,
         advice: "If a majority of the nodes can be started, start them instead. Otherwise stop all nodes, and run this command again: it \
                  shows which node to recover",
     };
@@ -67,11 +68,11 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
         note("cancelled; nothing was changed");
         return Ok(Exit::No);
     }
+    old.remember()?;
     let machines = service::machines(FencingToken(args.first_token.unwrap_or(1)));
     let cluster = recover(&env, &machines, args.pause, args.end_pause)
         .await
         .map_err(refuse)?;
-    old.remember(&args.data_dir)?;
     let or_longer = match args.end_pause {
         true => "",
         false => ", or longer if an earlier recovery said so",

@@ -85,7 +85,7 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
     if let Some(data_dir) = data_dir {
         let (mut old, partitions, is_successor) = (header.status, rows.len(), !args.rehearsal);
         if is_successor {
-            guard_against_rivals(&old, data_dir, credentials).await?;
+            check_old_cluster(&old, data_dir, credentials).await?;
         } else {
             // Nodes and clients that search for the old cluster by its name must not find this one.
             REHEARSAL.clone_into(&mut old.cluster);
@@ -115,7 +115,7 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
     output.print(&summary).and(Ok(Exit::Yes))
 }
 
-async fn guard_against_rivals(old: &NodeStatus, data_dir: &Path, credentials: Credentials) -> Result<(), Failure> {
+async fn check_old_cluster(old: &NodeStatus, data_dir: &Path, credentials: Credentials) -> Result<(), Failure> {
     let old = OldCluster {
         name: &old.cluster,
         id: old.cluster_id,
@@ -124,10 +124,11 @@ async fn guard_against_rivals(old: &NodeStatus, data_dir: &Path, credentials: Cr
             .iter()
             .map(|info| (info.node, info.client_address.clone()))
             .collect(),
+        data_dir,
         advice: "Both clusters would grant the same locks. Stop all old nodes, or give --rehearsal for a test",
     };
     old.check_stopped(credentials).await?;
-    old.remember(data_dir)
+    old.remember()
 }
 
 impl RestoreArgs {

@@ -4,7 +4,7 @@
 //! may be the old cluster, an empty one that its nodes have founded, or a second new one. An operator may restore or
 //! recover on all machines before any of them runs, so the new node looks again while it is alone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
@@ -26,6 +26,7 @@ use crate::types::{ClusterId, NodeId};
 /// The file in the new data directory with the addresses.
 const OLD_NODES: &str = "old-nodes";
 const CHECK_EVERY: Duration = Duration::from_secs(5);
+const MAP_CHECK_EVERY: Duration = Duration::from_millis(10);
 
 /// The cluster that is being replaced.
 pub struct OldCluster<'a> {
@@ -33,13 +34,17 @@ pub struct OldCluster<'a> {
     pub id: ClusterId,
     /// The client addresses; empty if one is not known.
     pub nodes: BTreeMap<NodeId, String>,
+    /// The data directory of the new cluster.
+    pub data_dir: &'a Path,
     /// What to do if one of its nodes runs.
     pub advice: &'a str,
 }
 
 impl OldCluster<'_> {
-    fn addresses(&self) -> impl Iterator<Item = &String> {
-        self.nodes.values().filter(|address| !address.is_empty())
+    /// After a first recovery, only the file has the addresses of the lost nodes.
+    fn addresses(&self) -> BTreeSet<String> {
+        let known = self.nodes.values().filter(|address| !address.is_empty());
+        known.cloned().chain(remembered(self.data_dir)).collect()
     }
 
     /// Checks that no rival runs at the addresses of its nodes.
@@ -50,7 +55,7 @@ impl OldCluster<'_> {
                 "cannot check whether node {node} runs: its address is not known"
             ));
         }
-        let addresses: Vec<_> = self.addresses().cloned().collect();
+        let addresses = Vec::from_iter(self.addresses());
         if addresses.is_empty() {
             return Ok(());
         }
@@ -99,8 +104,9 @@ impl OldCluster<'_> {
 
     /// Stores the addresses for [`watch`].
     #[expect(clippy::disallowed_methods, reason = "only the command line uses this file")]
-    pub fn remember(&self, data_dir: &Path) -> Result<(), Failure> {
-        let lines: String = self.addresses().map(|address| format!("{address}\n")).collect();
+    pub fn remember(&self) -> Result<(), Failure> {
+        let data_dir = self.data_dir;
+        let lines: String = self.addresses().iter().map(|address| format!("{address}\n")).collect();
         let created = DirBuilder::new().recursive(true).mode(0o700).create(data_dir);
         created
             .and_then(|()| fs::write(data_dir.join(OLD_NODES), lines))
@@ -112,6 +118,11 @@ impl OldCluster<'_> {
                 )
             })
     }
+}
+
+fn remembered(data_dir: &Path) -> Vec<String> {
+    let text = fs::read_to_string(data_dir.join(OLD_NODES)).unwrap_or_default();
+    text.split_whitespace().map(str::to_owned).collect()
 }
 
 /// A node with other certificates does not say its name, so it counts as a rival.
@@ -135,28 +146,34 @@ async fn accepts_connections(address: &str) -> bool {
 /// start together cannot both miss the other.
 ///
 /// # Errors
-/// If a rival is found at the start or during the pause. Later, clients may depend on this node, so it only logs.
+/// If a rival is found at the start or during the pause. A later rival is only logged, because clients may hold locks
+/// here.
 pub async fn watch(node: NodeHandle, data_dir: &Path, credentials: Credentials) -> Result<(), Failure> {
-    let file = data_dir.join(OLD_NODES);
-    let addresses = fs::read_to_string(&file).unwrap_or_default();
+    let (file, mut addresses) = (data_dir.join(OLD_NODES), remembered(data_dir));
     // With --access and without TLS, this node would refuse its own request.
-    let own_address = &node.config().client_address;
-    let addresses: Vec<_> = addresses
-        .split_whitespace()
-        .filter(|address| address != own_address)
-        .collect();
+    addresses.retain(|address| *address != node.config().client_address);
     if addresses.is_empty() {
         return Ok(());
     }
     let client = Client::connect_with(addresses, credentials).await?;
+    // A recovered node starts with the map of the old cluster.
+    while Some(node.map().cluster) != node.cluster() {
+        SystemClock.sleep(MAP_CHECK_EVERY).await;
+    }
     for round in (0_u64..).take_while(|_| node.map().nodes.len() <= 1) {
         let (replies, own) = (client.administrator().status().await, node.status());
-        let is_own = |found: &NodeStatus| found.cluster_id == own.cluster_id;
-        let mut others = replies.iter().filter(|(_, reply)| !reply.as_ref().is_ok_and(is_own));
-        if let Some((address, reply)) = others.find(|(_, reply)| is_rival(&own.cluster, reply)) {
-            let rival = match reply {
-                Ok(_) => "another cluster with its name",
-                Err(_) => "a node with other certificates",
+        for (address, reply) in replies.iter().filter(|(_, reply)| is_rival(&own.cluster, reply)) {
+            let (rival, may_grant) = match reply {
+                Ok(found) if found.cluster_id == own.cluster_id => continue,
+                Ok(found) if found.replicas().any(|replica| replica.leader.is_some()) => {
+                    ("another cluster with its name", true)
+                }
+                // One old node that has booted again must not stop the new cluster.
+                Ok(found) => (
+                    "a node of another cluster with its name",
+                    !own.predecessors.contains(&found.cluster_id),
+                ),
+                Err(_) => ("a node with other certificates", true),
             };
             let why = format!(
                 "this node was restored or recovered, but {rival} runs at {address}, and both may grant the same locks. Keep only one of them, and \
@@ -164,7 +181,7 @@ pub async fn watch(node: NodeHandle, data_dir: &Path, credentials: Credentials) 
                  and start this node again",
                 file.display()
             );
-            if round == 0 || own.pause_seconds() > 0 {
+            if may_grant && (round == 0 || own.pause_seconds() > 0) {
                 return Err(Failure::new(Exit::NeedsOperator, why));
             }
             tracing::error!("{why}");
@@ -189,6 +206,7 @@ mod tests {
             name: "kapu",
             id: ClusterId(7),
             nodes: BTreeMap::new(),
+            data_dir: Path::new(""),
             advice: "",
         };
         let objection = |name: &str, cluster, predecessors: &[u64]| {

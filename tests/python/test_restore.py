@@ -55,13 +55,20 @@ def test_a_restored_node_ends_beside_a_node_with_other_certificates(tmp_path):
 
 def test_of_two_recovered_nodes_the_second_ends(tmp_path):
     """Symptom: an operator recovered each machine while none ran. Both clusters granted the same locks."""
-    with Cluster(tmp_path, [], []) as cluster:
-        first, second = cluster.nodes
-        poll(lambda: all("kapu_feature_level 2" in node.get("/metrics").text for node in cluster.nodes))
-        cluster.kill()
+    with Cluster(tmp_path, [], [], []) as cluster:
+        first, second, old = cluster.nodes
+        poll(lambda: all("\nkapu_feature_level 2" in node.get("/metrics").text for node in cluster.nodes))
+        # A clean stop saves the old map, with which the recovered nodes then start.
         for node in cluster.nodes:
+            node.process.terminate()
+            node.process.wait(TIMEOUT)
+            node.kill()
+        for node in [first, second] * 2:
             kapu("recover", "--yes", "--pause=1h", "--data-dir", tmp_path / str(node.number))
+        old.start()
+        old.logs("listening on")
         first.start()
+        first.logs("a node of another cluster with its name")
         poll(first.is_ready)
         second.start()
         assert second.process.wait(TIMEOUT) == 78
