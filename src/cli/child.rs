@@ -49,12 +49,10 @@ pub enum Change {
 /// A running command.
 pub struct Child {
     process: tokio::process::Child,
-    group: Group,
-    /// `group`, and those that must end with it.
     groups: Groups,
     /// The launcher writes here if it cannot become the command.
     failure: Option<(PipeReader, PipeWriter)>,
-    /// Ends the group if this process is killed.
+    /// Ends the groups if this process is killed. A drop ends the watcher.
     watcher: Option<tokio::process::Child>,
     /// The lease that the watcher knows.
     lease: Option<Lease>,
@@ -92,7 +90,7 @@ impl Child {
             child.suspend = Some(catch(SignalKind::from_raw(Signal::TSTP.as_raw()))?);
         }
         child.launched().await?;
-        child.watcher = Some(helper::start_watcher(child.group.leader())?);
+        child.watcher = Some(helper::start_watcher(child.groups.own.leader())?);
         child.resume();
         Ok(child)
     }
@@ -106,7 +104,6 @@ impl Child {
         let group = Group::new(pid.expect("a child that was just started has an id"));
         Ok(Self {
             process,
-            group,
             groups: Groups::new(group),
             failure: None,
             watcher: None,
@@ -125,6 +122,15 @@ impl Child {
         self.tell_watcher();
     }
 
+    /// Follows the groups that the command starts. Call this at least once a second.
+    pub fn track_groups(&mut self) {
+        // Ctrl-C ends a shell before this process can search. Without a terminal, it searches before each signal.
+        match self.terminal {
+            Some(_) => self.groups.search(),
+            None => self.groups.forget_ended(),
+        }
+    }
+
     fn tell_watcher(&self) {
         let pipe = self.watcher.as_ref().and_then(|watcher| watcher.stdin.as_ref());
         if let (Some(lease), Some(pipe)) = (self.lease, pipe) {
@@ -136,7 +142,7 @@ impl Child {
     fn keep_watcher(&mut self) {
         let ended = self.watcher.as_mut().map(tokio::process::Child::try_wait);
         if matches!(ended, Some(Ok(Some(_)))) {
-            let started = helper::start_watcher(self.group.leader());
+            let started = helper::start_watcher(self.groups.own.leader());
             self.watcher = started.inspect_err(|failure| note(&failure.message)).ok();
             self.tell_watcher();
         }
@@ -164,10 +170,10 @@ impl Child {
                 biased;
                 status = self.process.wait() => {
                     let exit = status.map_or(Exit::No, exit_of);
-                    self.release();
+                    self.had_terminal = self.return_terminal();
                     return Change::Ended(exit);
                 }
-                () = received(&mut self.suspend) => self.group.signal(Signal::TSTP),
+                () = received(&mut self.suspend) => self.groups.own.signal(Signal::TSTP),
                 _ = self.children.recv() => {
                     if self.is_suspended() {
                         return Change::Suspended;
@@ -194,8 +200,8 @@ impl Child {
         };
         let needs_terminal = [Signal::TTIN, Signal::TTOU].map(Signal::as_raw).contains(&signal);
         if needs_terminal && terminal.is_ours() {
-            terminal.give_to(self.group.leader());
-            self.group.signal(Signal::CONT);
+            terminal.give_to(self.groups.own.leader());
+            self.groups.own.signal(Signal::CONT);
             return false;
         }
         true
@@ -204,7 +210,7 @@ impl Child {
     /// The signal that has stopped the command since the last call.
     fn stopping_signal(&self) -> Option<i32> {
         let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
-        let status = waitid(WaitId::Pid(self.group.leader()), options).ok()??;
+        let status = waitid(WaitId::Pid(self.groups.own.leader()), options).ok()??;
         status.stopping_signal()
     }
 
@@ -225,23 +231,23 @@ impl Child {
         if let Some(terminal) = self.terminal.as_ref().filter(|terminal| terminal.is_ours())
             && terminal::is_interactive()
         {
-            terminal.give_to(self.group.leader());
+            terminal.give_to(self.groups.own.leader());
         }
-        self.group.signal(Signal::CONT);
+        self.groups.own.signal(Signal::CONT);
     }
 
     /// Sends a signal that `kapu` received to the command.
     pub fn forward(&mut self, stop: Stop) {
         self.groups.search();
-        self.group.signal(stop.signal());
+        self.groups.own.signal(stop.signal());
     }
 
-    /// After [`Child::forward`]: asks the groups that the command has started to stop, too. Waits until all processes
-    /// have ended, and kills them after `grace`. Processes of other users cannot be killed, so it waits for their end.
-    pub async fn end_within(&mut self, grace: Duration) -> Exit {
-        self.groups.terminate_started();
+    /// Sends `stop` to all processes of the command, waits until they have ended, and kills them after `grace`.
+    /// Processes of other users cannot be killed, so it waits for their end.
+    pub async fn end_within(&mut self, stop: Stop, grace: Duration) -> Exit {
+        self.groups.signal(stop.signal());
         if !self.ends_within(grace).await {
-            self.groups.kill();
+            self.groups.signal(Signal::KILL);
             // What was killed needs a moment to end.
             self.ends_within(KILL_TIME).await;
         }
@@ -254,7 +260,7 @@ impl Child {
             }
         }
         let exit = self.process.wait().await.map_or(Exit::No, exit_of);
-        self.release();
+        self.return_terminal();
         exit
     }
 
@@ -280,17 +286,10 @@ impl Child {
         }
     }
 
-    /// Cleans up after the command: ends the watcher and takes the terminal back.
-    fn release(&mut self) {
-        // An error means that the watcher has already ended.
-        let _ = self.watcher.as_mut().map(tokio::process::Child::start_kill);
-        self.had_terminal = self.return_terminal();
-    }
-
     /// Takes the terminal back if the command has it, and returns whether it had.
     fn return_terminal(&self) -> bool {
         let terminal = self.terminal.as_ref();
-        let lent = terminal.filter(|terminal| terminal.is_with(self.group.leader()));
+        let lent = terminal.filter(|terminal| terminal.is_with(self.groups.own.leader()));
         lent.inspect(|terminal| terminal.take_back()).is_some()
     }
 }

@@ -3,13 +3,14 @@
 //! Each machine runs `kapu elect` with the same name. One of them is elected and runs the command; the others wait. If
 //! it loses the election, its command is stopped, and it becomes a candidate again.
 
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::holder::{report_waiting, text_owner, withdraw};
 use crate::cli::output::note;
-use crate::cli::signals::Signals;
+use crate::cli::signals::{Signals, Stop};
 use crate::cli::work::{self, Times, WorkArgs};
 use crate::client::Client;
 use crate::lock::HoldId;
@@ -37,6 +38,7 @@ pub struct ElectArgs {
 pub async fn run(args: ElectArgs, client: &Client) -> Result<Exit, Failure> {
     args.work.check_delay();
     let mut signals = Signals::catch()?;
+    let has_terminal = std::io::stdin().is_terminal() || std::io::stderr().is_terminal();
     let names = [args.name.clone()];
     let times = Times {
         grace: args.work.grace,
@@ -51,7 +53,7 @@ pub async fn run(args: ElectArgs, client: &Client) -> Result<Exit, Failure> {
         });
         let guards = tokio::select! {
             biased;
-            stop = signals.next() => return Ok(withdraw(client, &names, &owner, HoldId::Any, stop).await),
+            stop = next_stop(&mut signals, has_terminal) => return Ok(withdraw(client, &names, &owner, HoldId::Any, stop).await),
             guards = campaign.acquire() => guards,
         };
         let Some(guards) = guards? else { continue };
@@ -61,6 +63,16 @@ pub async fn run(args: ElectArgs, client: &Client) -> Result<Exit, Failure> {
                 note(format_args!("{}; this machine is a candidate again", failure.message));
             }
             result => return result,
+        }
+    }
+}
+
+/// The next signal that ends a candidate. Without a terminal, SIGHUP asks the commands of all machines to reload.
+async fn next_stop(signals: &mut Signals, has_terminal: bool) -> Stop {
+    loop {
+        let stop = signals.next().await;
+        if has_terminal || stop != Stop::Hangup {
+            return stop;
         }
     }
 }

@@ -135,13 +135,14 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
     tokio::pin!(time_over);
     loop {
         warn(guards, &mut warned);
+        child.track_groups();
         let left = guards.expires_in();
         let until = SystemClock.now_with_suspend() + left;
         child.allow(Lease { until, grace });
         tokio::select! {
             biased;
             () = guards.lost() => {
-                note(format_args!("the lock is lost; the command has {grace:?} to stop"));
+                note(format_args!("the lock is lost: {}; the command has {grace:?} to stop", describe_loss(guards)));
                 end(&mut child, grace).await;
                 return Err(lock_lost());
             }
@@ -159,7 +160,7 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
                     }
                     child.share_interrupt(exit);
                     // A signal may have ended only a shell, and not the work below it.
-                    if matches!(exit, Exit::Signal(_)) && guards.is_held() {
+                    if (signals.is_stopping || matches!(exit, Exit::Signal(_))) && guards.is_held() {
                         end(&mut child, grace).await;
                     }
                     if guards.is_held() {
@@ -193,8 +194,19 @@ async fn end(child: &mut Child, grace: Duration) {
         grace: Duration::ZERO,
     };
     child.allow(lease);
-    child.forward(Stop::Terminate);
-    child.end_within(grace).await;
+    child.end_within(Stop::Terminate, grace).await;
+}
+
+/// Which lock is lost, and why.
+fn describe_loss(guards: &LockGuards) -> String {
+    let lost = guards.guards().iter().filter(|guard| !guard.is_held()).map(|guard| {
+        let why = match guard.has_expired() {
+            true => "was not renewed in time",
+            false => "was released by another program, for example with `kapu force-release`",
+        };
+        format!("{} (token {}) {why}", guard.resource(), guard.fencing_token())
+    });
+    Vec::from_iter(lost).join(", ")
 }
 
 fn lock_lost() -> Failure {

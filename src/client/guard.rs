@@ -121,6 +121,17 @@ impl LockGuard {
             .send_modify(|state| state.at_least_until = Duration::ZERO);
     }
 
+    /// Whether the lease is over. If a lock is lost before that, the cluster has ended the hold.
+    #[cfg(feature = "cli")]
+    pub(crate) fn has_expired(&self) -> bool {
+        self.held
+            .state
+            .borrow()
+            .lease
+            .expires_in(self.held.client.now())
+            .is_zero()
+    }
+
     /// Renews the lease in the background from now on.
     pub(super) fn start_renewal(&mut self) {
         self.renewal = Some(self.held.client.renewals().add(&self.held));

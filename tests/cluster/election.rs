@@ -51,7 +51,7 @@ async fn a_leader_that_loses_begins_again_unless_it_was_asked_to_stop() {
     cluster.run_kapu(&["force-release", "a", "--token", &token]).await;
     until("the second loss is noticed", async || {
         let text = std::fs::read_to_string(&log).ok()?;
-        (text.matches("the lock is lost").count() == 2).then_some(())
+        (text.matches("was released by another program").count() == 2).then_some(())
     })
     .await;
     std::fs::remove_file(&busy).expect("it exists");

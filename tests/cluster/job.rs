@@ -49,6 +49,29 @@ async fn a_command_and_its_grandchildren_end_when_kapu_is_killed() {
     all_end(&pids).await;
 }
 
+/// Symptom: after SIGTERM, a shell exited, and the work below its `timeout` ran beside the next holder. The same
+/// happened if `kapu` was killed while it waited for that work.
+#[tokio::test]
+async fn work_in_another_group_ends_after_a_signal_has_ended_its_shell() {
+    let cluster = Cluster::start(1).await;
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let work = "sh -c 'trap \"\" TERM; echo $$ >> \"$0\"; exec sleep 600' \"$0\"";
+    for (name, wrapper, grace) in [("waits", "timeout 600", "100ms"), ("killed", "", "1h")] {
+        let file = directory.path().join(name);
+        let script = format!("trap 'exit 3' TERM; echo $$ >> \"$0\"; {wrapper} {work} & wait");
+        let mut command = cluster.at(&["lock", name, "--grace", grace, "--", "sh", "-c", &script]);
+        let mut lock = Process::start(command.arg(&file));
+        let pids = pids(&file, 2).await;
+        lock.signal(Signal::TERM);
+        all_end(&pids[..1]).await;
+        match name {
+            "killed" => lock.kill(),
+            _ => assert_eq!(lock.exit().await.code(), Some(3)),
+        }
+        all_end(&pids).await;
+    }
+}
+
 /// The watcher of a command: the child process of `kapu` with this name.
 async fn watcher(lock: &Process, earlier: Option<Pid>) -> Pid {
     until("kapu has a watcher", async || {

@@ -47,43 +47,44 @@ impl Group {
 /// These are found in `/proc`, through their parents. So search before a signal ends a parent.
 #[derive(Clone, Debug)]
 pub struct Groups {
-    own: Group,
-    started: Vec<Group>,
+    /// The group of the command.
+    pub own: Group,
+    descendants: Vec<Group>,
 }
 
 impl Groups {
     /// Only the group of the command, until the first search.
     pub const fn new(own: Group) -> Self {
-        let started = Vec::new();
-        Self { own, started }
+        let descendants = Vec::new();
+        Self { own, descendants }
     }
 
     fn all(&self) -> impl Iterator<Item = Group> {
-        [self.own].into_iter().chain(self.started.iter().copied())
+        [self.own].into_iter().chain(self.descendants.iter().copied())
     }
 
-    /// Adds new groups, and forgets those that have ended, because their ids may be used again.
+    /// Forgets the groups that have ended. Call this often, because their ids may be used again.
+    pub fn forget_ended(&mut self) {
+        self.descendants.retain(|group| !group.has_ended());
+    }
+
+    /// Adds new groups.
     pub fn search(&mut self) {
         let processes = processes();
         let group_of = |pid| processes.get(&pid).map(|process| process.group);
-        self.started.retain(|group| !group.has_ended());
+        self.forget_ended();
         while let Some(new) = processes.iter().find_map(|(pid, &Process { parent, group })| {
             let is_new = group.0.as_raw_pid() == *pid && self.all().all(|known| known != group);
             (is_new && self.all().any(|known| Some(known) == group_of(parent))).then_some(group)
         }) {
-            self.started.push(new);
+            self.descendants.push(new);
         }
     }
 
-    /// Sends SIGTERM to the groups that the command has started.
-    pub fn terminate_started(&self) {
-        self.started.iter().for_each(|group| group.signal(Signal::TERM));
-    }
-
-    /// Kills all processes.
-    pub fn kill(&mut self) {
+    /// Searches, and then sends a signal to all groups.
+    pub fn signal(&mut self, signal: Signal) {
         self.search();
-        self.all().for_each(|group| group.signal(Signal::KILL));
+        self.all().for_each(|group| group.signal(signal));
     }
 
     /// Waits until all processes have ended.

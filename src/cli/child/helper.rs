@@ -211,15 +211,13 @@ async fn watch(group: i32, back: i32) -> Result<Exit, Failure> {
     let terminal = Terminal::open();
     let group = Group::new(group);
     let mut groups = Groups::new(group);
-    groups.search();
-    group.signal(Signal::TERM);
-    groups.terminate_started();
+    groups.signal(Signal::TERM);
     tokio::select! {
         biased;
         () = groups.ended() => {}
         () = SystemClock.sleep(grace) => {}
     }
-    groups.kill();
+    groups.signal(Signal::KILL);
     if let Some(terminal) = terminal.filter(|terminal| terminal.is_with(group.leader()))
         && let Some(back) = Pid::from_raw(back)
     {

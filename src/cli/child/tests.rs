@@ -41,8 +41,7 @@ fn a_program_is_found_where_the_system_searches() {
 }
 
 async fn stop(child: &mut Child, grace: Duration) -> Exit {
-    child.forward(Stop::Terminate);
-    child.end_within(grace).await
+    child.end_within(Stop::Terminate, grace).await
 }
 
 #[tokio::test]
@@ -74,7 +73,7 @@ async fn a_command_may_clean_up_within_its_grace() {
 #[tokio::test]
 async fn a_stopped_command_may_clean_up_too() {
     let mut child = start_ready("trap 'exit 6' TERM; echo ready; while :; do sleep 0.01; done").await;
-    child.group.signal(Signal::STOP);
+    child.groups.own.signal(Signal::STOP);
     assert_eq!(stop(&mut child, LONG).await, Exit::Command(6));
 }
 
@@ -88,7 +87,7 @@ async fn a_command_that_ignores_sigterm_is_killed_after_its_grace() {
 #[tokio::test]
 async fn what_the_command_started_is_stopped_with_it() {
     let mut child = start_ready("(trap '' TERM; echo ready; exec sleep 60) & wait").await;
-    let group = child.group.leader();
+    let group = child.groups.own.leader();
     stop(&mut child, SHORT).await;
     while test_kill_process_group(group).is_ok_and(|()| !all_dead(group)) {
         SystemClock.sleep(SHORT).await;
@@ -116,7 +115,7 @@ async fn a_group_that_the_command_has_started_is_stopped_with_it() {
     let mut stdout = BufReader::new(child.process.stdout.take().unwrap());
     stdout.read_line(&mut line).await.unwrap();
     let group = Pid::from_raw(line.trim().parse().unwrap()).unwrap();
-    assert_ne!(group, child.group.leader());
+    assert_ne!(group, child.groups.own.leader());
     stop(&mut child, SHORT).await;
     for _ in 0..400 {
         if all_dead(group) {

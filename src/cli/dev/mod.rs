@@ -242,8 +242,7 @@ async fn attend(mut child: Child, nodes: &mut Nodes, signals: &mut Signals) -> E
         tokio::select! {
             biased;
             stop = signals.next() => {
-                child.forward(stop);
-                child.end_within(STOP_MAX).await;
+                child.end_within(stop, STOP_MAX).await;
                 return stop.exit();
             }
             change = child.next() => match change {
