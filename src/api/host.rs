@@ -5,9 +5,9 @@
 
 use std::net::IpAddr;
 
-use http::Request;
 use http::header::HOST;
 use http::uri::Authority;
+use http::{Request, Version};
 
 /// The host and the port that the client has called.
 pub fn of<B>(request: &Request<B>) -> Option<Authority> {
@@ -15,8 +15,16 @@ pub fn of<B>(request: &Request<B>) -> Option<Authority> {
     request.uri().authority().cloned().or_else(from_header)
 }
 
-/// Whether no web site can decide where this name leads.
-pub fn is_fixed(authority: &Authority) -> bool {
+/// Whether a web site may have sent this call. Browsers always name a host, and without TLS they use HTTP/1. So gRPC
+/// clients may use any name.
+pub fn may_be_rebound<B>(request: &Request<B>) -> bool {
+    request.version() < Version::HTTP_2
+        && request.headers().contains_key(HOST)
+        && !of(request).is_some_and(|authority| is_ip_or_localhost(&authority))
+}
+
+/// Whether the host is an IP address or `localhost`, which DNS cannot redirect.
+pub fn is_ip_or_localhost(authority: &Authority) -> bool {
     let host = authority.host().trim_matches(['[', ']']);
     host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok()
 }

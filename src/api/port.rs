@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use axum::response::IntoResponse as _;
 use futures_util::future::{Either, Ready, ready};
 use http::header::{HeaderValue, WWW_AUTHENTICATE};
-use http::{Request, Response, Version};
+use http::{Request, Response};
 use tokio::sync::{Semaphore, watch};
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -110,9 +110,7 @@ impl Port {
             let advice = "the node requires TLS; use https, `kapu --tls-dir` or `Client::connect_with`";
             return Err(Denied::Unauthenticated(advice.to_owned()));
         }
-        // Browsers use HTTP/2 only with TLS.
-        let may_be_foreign = !self.options.any_host && request.version() < Version::HTTP_2;
-        if may_be_foreign && host::of(request).is_some_and(|host| !host::is_fixed(&host)) {
+        if !self.options.any_host && host::may_be_rebound(request) {
             let advice = "without TLS, call this node by an IP address or as localhost, or start it with --insecure";
             return Err(Denied::Forbidden(advice.to_owned()));
         }

@@ -89,7 +89,9 @@ impl Tls {
 
     fn load_as(role: Role, folder: &Path, node_name: &str) -> Result<Self, FileError> {
         let configs = Configs::new(Files::read(folder)?, role, node_name)?;
-        configs.refusal.clone().map_or(Ok(()), Err)?;
+        if let Some(error) = configs.refusal {
+            return Err(error);
+        }
         #[cfg(feature = "node")]
         revocations::check(&configs.files, &configs.files)?;
         Ok(Self(Arc::new(Shared {
@@ -126,7 +128,9 @@ impl Tls {
         let configs = Configs::new(files, shared.role, &shared.node_name)?;
         // A node whose own certificate is revoked or has expired must still refuse revoked clients and peers.
         let only_revokes = configs.files.pair == old.files.pair && configs.files.ca == old.files.ca;
-        configs.refusal.clone().filter(|_| !only_revokes).map_or(Ok(()), Err)?;
+        if !only_revokes && let Some(error) = configs.refusal {
+            return Err(error);
+        }
         #[cfg(feature = "node")]
         revocations::check(&configs.files, &old.files)?;
         *shared.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(configs);

@@ -338,5 +338,5 @@ def test_an_audit_log_that_loses_lines_fails_the_check(tmp_path):
 
 def test_another_web_site_cannot_read_locks(cluster):
     """Symptom: a site that pointed its name to 127.0.0.1 could list all holders through the browser of a visitor."""
-    for host, status in ("evil.example:2070", 403), ("localhost:2070", 200), ("[::1]", 200):
+    for host, status in ("evil.example:2070", 403), ("a{b.example", 403), ("localhost:2070", 200), ("[::1]", 200):
         assert cluster.nodes[0].send("GET", "/v1/locks", headers={"Host": host}).status_code == status

@@ -59,7 +59,7 @@ pub async fn read(request: Request) -> Result<Bytes, Problem> {
 fn own_origin(request: &Request) -> Option<String> {
     let authority = host::of(request)?;
     let origin = request.extensions().get::<Entrance>()?.url_of(authority.as_str());
-    (origin.starts_with("https:") || host::is_fixed(&authority)).then_some(origin)
+    (origin.starts_with("https:") || host::is_ip_or_localhost(&authority)).then_some(origin)
 }
 
 pub fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {

@@ -21,8 +21,8 @@ use crate::status::SecurityStatus;
 /// How often the files are read. Notifications of the system would miss the links that Kubernetes exchanges.
 const POLL: Duration = Duration::from_millis(500);
 
-/// Reads the files, and starts to reload them. If there are any, or an audit log, SIGHUP reloads them and does not stop
-/// the node.
+/// Reads the files, and starts to reload them. With TLS, an access file or an audit log, SIGHUP does not stop the
+/// node. It reloads the files.
 pub fn start(
     config: &ServeConfig,
     signals: &mut Signals,
@@ -164,9 +164,9 @@ impl Reloader {
             tracing::warn!("{warning}");
         }
         self.expiry_warning.clone_from(&expiry);
-        let is_revoked = self.tls.as_ref().is_some_and(Tls::is_refused);
+        let is_refused = self.tls.as_ref().is_some_and(Tls::is_refused);
         let warnings = [
-            is_revoked.then_some("other nodes refuse its certificate; give it a new one"),
+            is_refused.then_some("other nodes refuse its certificate; give it a new one"),
             has_refused.then_some("it has refused a new file, and uses the old one; see its log"),
             audit_file::is_failing().then_some("its audit log loses lines; see its log"),
             expiry.as_deref(),

@@ -16,15 +16,16 @@ pub fn check(new: &Files, old: &Files) -> Result<(), FileError> {
 }
 
 fn compare(new: &Files, old: &Files) -> Result<(), String> {
-    let (retired, new) = (&subjects(old) - &subjects(new), lists(new)?);
-    for (issuer, old) in lists(old)?.iter().filter(|(issuer, _)| !retired.contains(*issuer)) {
-        let Some(new) = new.get(issuer).filter(|new| new.version >= old.version) else {
+    let (retired, new_lists) = (&subjects(old) - &subjects(new), lists(new)?);
+    for (issuer, old_list) in lists(old)?.iter().filter(|(issuer, _)| !retired.contains(*issuer)) {
+        let Some(new_list) = new_lists.get(issuer).filter(|list| list.version >= old_list.version) else {
             return Err(format!(
                 "the list of {issuer} is missing, or older than the one in use; the file needs the newest list of each CA"
             ));
         };
-        // Other CAs take expired certificates from their lists.
-        if issuer.starts_with(&format!("CN={}", Tls::OWN_CA_PREFIX)) && !new.serials.is_superset(&old.serials) {
+        // Only the lists of `kapu certs` never shrink; other CAs remove expired certificates.
+        if issuer.starts_with(&format!("CN={}", Tls::OWN_CA_PREFIX)) && !new_list.serials.is_superset(&old_list.serials)
+        {
             return Err(format!(
                 "the list of {issuer} lacks certificates that are revoked. It was made in an old copy of the folder of the CA; use the \
                  latest copy, or repeat the missing revocations"
