@@ -97,7 +97,7 @@ pub struct NodeConfig {
     pub watchers_max: usize,
     /// The number of holds and waiters of one session.
     pub session_locks_max: usize,
-    /// The number of holders of one lock.
+    /// The number of permits of a semaphore. It does not limit shared locks.
     pub permits_max: u32,
     /// The size of the information of one hold, in bytes.
     pub info_bytes_max: usize,
@@ -273,7 +273,9 @@ impl NodeConfig {
             ("--info-bytes-max", self.info_bytes_max, limits::INFO_BYTES_MAX),
         ];
         let wrong = settings.into_iter().find(|(_, value, max)| !(1..=*max).contains(value));
-        wrong.map_or(Ok(()), |(name, value, max)| Err(ConfigError::Limit(name, value, max)))
+        wrong.map_or(Ok(()), |(name, value, max)| {
+            Err(ConfigError::Limit { name, value, max })
+        })
     }
 
     fn check_voters(&self) -> Result<(), ConfigError> {

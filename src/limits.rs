@@ -16,8 +16,8 @@ pub const IDENTITY_BYTES_MAX: usize = 64;
 pub const INFO_BYTES_MAX: usize = 4 * 1024;
 /// The maximum number of holders of one lock. If it is reached, further ones wait in its line.
 pub const PERMITS_MAX: u32 = 1024;
-/// The highest number of holds and waiters of a session from which the leader refuses more, because one renewal changes
-/// all of them. Requests that are not applied yet do not count.
+/// The default and the maximum of `--session-locks-max`. One renewal changes all holds and waiters of a session.
+/// Requests that are not applied yet do not count.
 pub const SESSION_LOCKS_MAX: usize = 4 * 1024;
 /// The minimum lock lease, in milliseconds.
 pub const TTL_MS_MIN: u64 = 1;
@@ -27,6 +27,10 @@ pub const TTL_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 /// The maximum lease of a place in a line that the client library requests, in milliseconds. A waiter that is killed
 /// blocks the others for at most this time. It equals the default lease, which then needs no further request.
 pub const WAITER_TTL_MS_MAX: u64 = 30_000;
+
+/// The same for a place that a node keeps for a client of REST. It is shorter, because the whole lease needs a
+/// second request there in any case.
+pub const KEPT_PLACE_TTL_MS_MAX: u64 = 15_000;
 
 /// The maximum time for which a lock stays closed after a loss, in milliseconds: 24 hours.
 pub const LOCK_DELAY_MS_MAX: u32 = 24 * 60 * 60 * 1000;
@@ -55,6 +59,8 @@ pub const FOUNDER_ID_MAX: u64 = 1 << 32;
 pub const NODES_MAX: usize = 200;
 /// The maximum number of voters that the cluster map gives a partition.
 pub const REPLICATION_MAX: usize = 5;
+/// The smallest number of voters that survives one failure.
+pub const TOLERANT_VOTERS_MIN: usize = 3;
 /// The maximum number of members of a partition with keys: its old voters and its new ones.
 pub const PARTITION_MEMBERS_MAX: usize = 2 * REPLICATION_MAX;
 /// The maximum length of the name of a zone, in bytes.

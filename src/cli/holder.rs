@@ -87,10 +87,7 @@ pub fn report_waiting() -> impl Fn(&Resource, &Waiting) + Send + Sync + 'static 
         let (key, text) = match waiting {
             Waiting::Unreachable(error) => {
                 let message = Failure::from(error.clone()).message;
-                (
-                    Reported::Reason(message.clone()),
-                    format!("waiting for the cluster: {message}"),
-                )
+                (Reported::Reason(message.clone()), format!("trying again: {message}"))
             }
             Waiting::InLine { ahead, holder } => {
                 let place = match *ahead {

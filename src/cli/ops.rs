@@ -144,23 +144,6 @@ pub async fn try_lock(args: TryLockArgs, client: &Client, output: Output) -> Res
         ));
     }
     let outcome = answer?;
-    if let (Outcome::Locked { fencing_token, .. }, false) = (&outcome, args.lock_delay.is_zero()) {
-        // The delay begins to apply with the first extend.
-        let confirm = Command::Extend {
-            resource: args.name.clone(),
-            owner: owner.clone(),
-            ttl_ms: millis(args.ttl),
-            hold: HoldId::Token(*fencing_token),
-            is_final: false,
-        };
-        match client.request(Request::Command(confirm)).await {
-            Ok(Outcome::Extended { .. }) => {}
-            Ok(gone) => return report(&args.name, Some(&owner), gone, output),
-            Err(error) => note(format_args!(
-                "the lock is taken, but --lock-delay does not apply before `kapu extend` has succeeded once: {error}"
-            )),
-        }
-    }
     let result = report(&args.name, Some(&owner), outcome, output);
     if result.is_err() && is_new {
         // Nobody knows the owner, so nobody could unlock the lock.
@@ -172,7 +155,7 @@ pub async fn try_lock(args: TryLockArgs, client: &Client, output: Output) -> Res
 /// Requests the lock until it is granted or `wait` is over. After that, it does not wait in the line any more.
 async fn take(client: &Client, wanted: Acquire, place: AcquisitionId, wait: Duration) -> Result<Outcome, ClientError> {
     // An owner that has the lock already gets its hold.
-    let outcome = client.request(wanted.clone().into()).await;
+    let outcome = client.request_at_once(&wanted).await;
     match outcome {
         Ok(Outcome::Busy(_) | Outcome::Paused { .. }) if !wait.is_zero() => {}
         Err(error) if error.is_retryable() && error.is_definite() && !wait.is_zero() => {}
@@ -205,9 +188,11 @@ async fn take(client: &Client, wanted: Acquire, place: AcquisitionId, wait: Dura
         match &outcome {
             Ok(Outcome::Waiting { .. }) => {}
             Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => SystemClock.sleep(BUSY_PAUSE.min(left)).await,
+            // The hold ended before it was confirmed.
+            Ok(Outcome::LockDoesNotExist | Outcome::InvalidOwner) if waiting.owner.session().is_none() => {}
             Err(error) if error.is_retryable() => {
                 if !matches!(last, Some(Err(_))) {
-                    note(format_args!("waiting for the cluster: {error}"));
+                    note(format_args!("trying again: {error}"));
                 }
                 SystemClock.sleep(BUSY_PAUSE.min(left)).await;
             }

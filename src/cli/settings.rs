@@ -109,7 +109,7 @@ pub struct Settings {
     /// The maximum number of locks of a session, or of a lease of etcd, in one partition: 1 to 4096 [default: 4096]
     #[arg(long, env = "KAPU_SESSION_LOCKS_MAX", value_name = "N")]
     pub session_locks_max: Option<usize>,
-    /// The maximum number of holders of one lock, also of a shared one: 1 to 1024 [default: 1024]
+    /// The maximum of --permits: 1 to 1024. Shared locks, which have 1024 permits, are always allowed [default: 1024]
     #[arg(long, env = "KAPU_PERMITS_MAX", value_name = "N")]
     pub permits_max: Option<u32>,
     /// The maximum size of the information about a holder: 1 to 4096 [default: 4096]

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::ClientError;
+use super::client::line::WAIT_MAX;
 use super::client::{Answer, Client};
 use super::guard::{Grant, HoldTime, LockGuard};
 use super::lease::Lease;
@@ -22,15 +23,14 @@ use crate::lock::{Acquire, Command, HoldId, Holder, Outcome, Request};
 use crate::types::{self, FencingToken, Info, Owner, Permits, Resource};
 
 const TTL_DEFAULT: Duration = Duration::from_secs(30);
+// Otherwise each waiter with the default needs a second request.
+const _: () = assert!(TTL_DEFAULT.as_millis() <= crate::limits::WAITER_TTL_MS_MAX as u128);
 /// The pauses after a busy reply, and while the cluster is not reachable.
 const BUSY_PAUSE_MIN: Duration = Duration::from_millis(20);
 const BUSY_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// How long a node may wait before it replies to the first request. It is short, so that the program soon knows what it
 /// waits for.
 const FIRST_WAIT: Duration = Duration::from_secs(1);
-/// The maximum for later requests. If a node hangs, its waiters ask another one after a third more than this time. The
-/// time is random, so that the waiters of a lock do not ask at the same moment.
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(4);
 /// How long to try to leave the line before the program learns that it does not have the lock.
 const LEAVE_MAX: Duration = Duration::from_secs(1);
 
@@ -354,7 +354,10 @@ impl Acquisition {
                 }
                 Outcome::Waiting { .. } if left.is_zero() => return Ok(None),
                 Outcome::Waiting { ahead, holder } => self.report(&Waiting::InLine { ahead, holder }),
-                // The last two mean that the hold ended before it was confirmed.
+                Outcome::LockDoesNotExist if self.wanted.owner.session().is_some() => {
+                    return Err(ClientError::unexpected(&answer.outcome));
+                }
+                // `LockDoesNotExist` and `InvalidOwner` come from `confirm`: the hold ended before the extend.
                 Outcome::Busy(_) | Outcome::Paused { .. } | Outcome::LockDoesNotExist | Outcome::InvalidOwner => {
                     if left.is_zero() {
                         return Ok(None);

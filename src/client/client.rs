@@ -7,7 +7,7 @@
 mod cleanup;
 mod finding;
 mod guarded;
-mod line;
+pub(super) mod line;
 mod listing;
 mod members;
 

@@ -120,9 +120,16 @@ pub enum ConfigError {
     /// Each short pause of a node would move all its replicas.
     #[error("--replace-after is {0:?}; give at least four election timeouts, which is {1:?}")]
     ReplaceAfter(Duration, Duration),
-    /// The setting with this name has this value, which is zero or above this maximum.
-    #[error("{0} is {1}; give 1 to {2}")]
-    Limit(&'static str, usize, usize),
+    /// The setting for a limit is zero, or above the fixed limit.
+    #[error("{name} is {value}; give 1 to {max}")]
+    Limit {
+        /// The flag.
+        name: &'static str,
+        /// Its value.
+        value: usize,
+        /// The fixed limit.
+        max: usize,
+    },
     /// The log engine is unknown.
     #[error("there is no log engine {0:?}; give ring, redb or sqlite")]
     LogEngine(String),

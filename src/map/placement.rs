@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{ClusterMap, Health, MapNode};
-use crate::config::REPLICATION_DEFAULT;
-use crate::limits::REPLICATION_MAX;
+use crate::limits::{REPLICATION_MAX, TOLERANT_VOTERS_MIN};
 use crate::types::{NodeId, PartitionId};
 
 /// Where a partition should be. No node outside of `voters` and `outgoing` has a vote in it.
@@ -101,12 +100,11 @@ impl ClusterMap {
             return self.replication;
         }
         let nodes = || self.nodes.iter().filter(|(id, _)| !self.draining.contains(id));
-        // The vote of a lost node only makes the majority larger. But two voters tolerate no failure, so it may be the
-        // third.
-        let is_left = |id: &NodeId| health(*id) != Health::Lost;
-        let has_enough = nodes().filter(|(id, _)| is_left(id)).count() >= REPLICATION_DEFAULT;
+        // A lost node loses its vote, because it only raises the majority. It keeps the vote if too few others remain.
+        let is_not_lost = |id: &NodeId| health(*id) != Health::Lost;
+        let has_enough = nodes().filter(|(id, _)| is_not_lost(id)).count() >= TOLERANT_VOTERS_MIN;
         let mut zones = BTreeMap::<_, usize>::new();
-        for (_, node) in nodes().filter(|(id, _)| is_left(id) || !has_enough) {
+        for (_, node) in nodes().filter(|(id, _)| is_not_lost(id) || !has_enough) {
             *zones.entry(&node.zone).or_default() += 1;
         }
         // The largest number that keeps a majority after the loss of any one zone, if there is one.

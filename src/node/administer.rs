@@ -4,8 +4,9 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::admin::{AdminReply, AdminRequest, Admission, BackupCursor, BackupStep, RemovalStep};
-use crate::config::{NodeConfig, REPLICATION_DEFAULT, is_local};
+use crate::config::{NodeConfig, is_local};
 use crate::error::{AdminError, PartitionError};
+use crate::limits::TOLERANT_VOTERS_MIN;
 use crate::map::{ClusterMap, MapCommand, MapNode, MapOutcome, MapRefusal};
 use crate::network::Roster as _;
 use crate::node::NodeHandle;
@@ -75,7 +76,7 @@ impl NodeHandle {
 
     async fn drain(&self, node: NodeId) -> Result<AdminReply, AdminError> {
         let map = self.read_map().await?;
-        check_room(&map, node, map.replication, |other| self.is_live(other))?;
+        check_live_nodes(&map, node, map.replication, |other| self.is_live(other))?;
         self.command(MapCommand::Drain { id: node }).await?;
         Ok(AdminReply::Begun)
     }
@@ -89,8 +90,8 @@ impl NodeHandle {
                 return Err(MapRefusal::NotMember(node).into());
             }
             // An operator may want fewer nodes than replicas, but not a cluster that the next failure stops.
-            let needed = map.replication.min(REPLICATION_DEFAULT);
-            check_room(&map, node, needed, |other| self.is_live(other))?;
+            let needed = map.replication.min(TOLERANT_VOTERS_MIN);
+            check_live_nodes(&map, node, needed, |other| self.is_live(other))?;
         }
         let checked = self.order(partition, |reply| Event::CheckRemoval { node, reply }).await;
         let name = |why: String| AdminError::Refused(format!("{} needs node {node}: {why}", self.name(partition)));
@@ -182,9 +183,9 @@ impl NodeHandle {
     }
 }
 
-/// Refuses to empty a live `node` if the map counts on dead nodes to have `needed` others. The map does not know which
-/// nodes are live.
-fn check_room(
+/// Refuses to drain or remove a live `node` if `needed` other nodes exist, but fewer of them reply. The map cannot
+/// check this.
+fn check_live_nodes(
     map: &ClusterMap,
     node: NodeId,
     needed: usize,
@@ -255,7 +256,7 @@ mod tests {
                 nodes: (1..=nodes).map(|id| (NodeId(id), MapNode::default())).collect(),
                 ..ClusterMap::default()
             };
-            check_room(&map, NodeId(node), 3, |id| !dead.contains(&id.0)).is_ok()
+            check_live_nodes(&map, NodeId(node), 3, |id| !dead.contains(&id.0)).is_ok()
         };
         assert!(!has_room(4, 1, &[4]));
         assert!(has_room(4, 4, &[4]) && has_room(5, 1, &[4]) && has_room(3, 1, &[]));

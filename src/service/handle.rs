@@ -63,8 +63,8 @@ impl LockHandle {
                     self.replicate(partition, command, timeout, reply);
                 }
             }
-            Request::Command(mut command) => {
-                if let Err(error) = fit_to_limits(&mut command, self.0.config()) {
+            Request::Command(command) => {
+                if let Err(error) = check_limits(&command, self.0.config()) {
                     return reply(Err(error.into()));
                 }
                 let partition = command.resource().partition(partitions);
@@ -139,17 +139,13 @@ impl LockHandle {
     }
 }
 
-/// Checks the limits that depend only on the command. A shared lock gets as many permits as are allowed.
-fn fit_to_limits(command: &mut Command, config: &NodeConfig) -> Result<(), InvalidInput> {
+/// Checks the limits that depend only on the command.
+fn check_limits(command: &Command, config: &NodeConfig) -> Result<(), InvalidInput> {
     let info = match command {
-        Command::Lock(wanted) => {
-            if wanted.permits == Permits::SHARED {
-                wanted.permits = Permits(config.permits_max);
-            } else if wanted.permits.0 > config.permits_max {
-                return Err(InvalidInput::PermitsAboveSetting(config.permits_max));
-            }
-            &wanted.info
+        Command::Lock(wanted) if wanted.permits != Permits::SHARED && wanted.permits.0 > config.permits_max => {
+            return Err(InvalidInput::PermitsAboveSetting(config.permits_max));
         }
+        Command::Lock(wanted) => &wanted.info,
         Command::SetInfo { info, .. } => info,
         _ => return Ok(()),
     };

@@ -20,8 +20,8 @@ def test_permits(node):
     flags = ["--endpoints", node.address, "--info", "a"]
     assert "--permits-max" in kapu("lock", "a", *flags, "--permits", 3, "--wait", "forever", "--", "true", code=2)
     kapu("lock", "a", *flags, "--permits", 2, "--", "true")
-    for code in 0, 0, 1:
-        kapu("try-lock", "a", *flags, "--shared", code=code)
+    for _ in range(3):
+        kapu("try-lock", "a", *flags, "--shared")
 
 
 def test_information(node):
@@ -39,3 +39,11 @@ def test_sessions_of_an_owner_and_locks_of_a_session(node):
 def test_a_setting_cannot_raise_a_fixed_limit(tmp_path, flag):
     for value in 0, 4097:
         assert f"{flag} is {value}; give 1 to" in kapu("serve", "--data-dir", tmp_path, flag, value, code=2)
+
+
+def test_a_session_gets_a_lock_from_the_line_with_its_own_lease(node):
+    """Symptom: `try-lock` tried to extend the hold, and reported the refusal although the session had the lock."""
+    node.post("/v1/lock", resource=".session/0/short", owner="z", ttl_ms=LONG_MS)
+    node.post("/v1/lock", resource="f", owner="z", ttl_ms=500)
+    flags = ["--endpoints", node.address, "--info", "a", "--ttl", "1h", "--wait", "1m"]
+    kapu("try-lock", "f", "--owner", ".session/0/short", *flags)

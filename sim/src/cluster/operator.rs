@@ -158,15 +158,16 @@ impl Cluster {
         self.handle(node).is_some_and(has_place)
     }
 
-    /// Follows the advice of a refusal: lost members are removed first.
+    /// If a removal fails, removes the lost members first, as a refusal advises.
     async fn remove_after_lost(&self, node: u64, timeout: Duration) -> bool {
         if self.remove(node, timeout).await {
             return true;
         }
-        if self.is_lost(node) || !self.last_refusal().contains("other nodes that reply") {
+        let lost = self.register(|register| register.lost_members());
+        if lost.is_empty() || self.is_lost(node) {
             return false;
         }
-        for lost in self.register(|register| register.lost_members()) {
+        for lost in lost {
             self.remove(lost, timeout / 4).await;
         }
         self.note_removed(timeout / 4).await;

@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kapu::config::REPLICATION_DEFAULT;
-use kapu::limits::REPLICATION_MAX;
+use kapu::limits::{REPLICATION_MAX, TOLERANT_VOTERS_MIN};
 use kapu::map::{ClusterMap, Health, Placement};
 use kapu::types::{NodeId, PartitionId};
 
@@ -140,7 +139,7 @@ impl Cluster {
         };
         let (voters, healthy) = (Vec::from_iter(leader.voters.nodes()), Vec::from_iter(self.healthy()));
         let mut wanted = self.voters_wanted(partition.0, usize::MAX);
-        if partition == map.system() && options.replace_after_ms.is_some() && healthy.len() >= REPLICATION_DEFAULT {
+        if partition == map.system() && options.replace_after_ms.is_some() && healthy.len() >= TOLERANT_VOTERS_MIN {
             // Lost nodes lose their votes here also without a replacement.
             let is_dead = |node: NodeId| self.is_lost(node.0) && !self.is_open(node.0);
             wanted = map.voters_wanted(

@@ -10,6 +10,9 @@ use crate::wire::timeout_for_wait;
 
 /// The minimum timeout of a request that waits, also if the lease is shorter.
 const WAIT_MIN: Duration = Duration::from_millis(100);
+/// The maximum time for which a node may wait before it replies. If a node hangs, its waiters ask another one after a
+/// third more than this time. The time is random, so that the waiters of a lock do not ask at the same moment.
+pub(in crate::client) const WAIT_MAX: Duration = Duration::from_secs(4);
 
 impl Client {
     /// Requests a lock, and waits in its line for about `wait`. To keep the place, the caller must repeat this before
@@ -29,7 +32,8 @@ impl Client {
     }
 
     /// Extends a new hold if it has only the short lease of a waiter, or if it has a lock delay, which applies from the
-    /// first extend on. Returns the grant with the new lease, or the refusal of the extend. Other answers stay.
+    /// first extend on. Returns the grant with the new lease, or the refusal of the extend. Returns any other
+    /// answer unchanged.
     pub(in crate::client) async fn confirm(&self, wanted: &Acquire, answer: Answer) -> Result<Answer, ClientError> {
         let Outcome::Locked {
             fencing_token,
@@ -39,7 +43,8 @@ impl Client {
         else {
             return Ok(answer);
         };
-        if expires_in_ms >= wanted.ttl_ms && wanted.lock_delay_ms == 0 {
+        // The hold of a session has the lease of the session, and cannot be extended alone.
+        if expires_in_ms >= wanted.ttl_ms && wanted.lock_delay_ms == 0 || wanted.owner.session().is_some() {
             return Ok(answer);
         }
         let extend = Request::Command(Command::Extend {
@@ -60,11 +65,27 @@ impl Client {
         Ok(answer)
     }
 
+    /// One attempt without waiting. Confirms a grant.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn request_at_once(&self, wanted: &Acquire) -> Result<Outcome, ClientError> {
+        let answer = self.perform(&wanted.clone().into(), self.timeout()).await?;
+        self.confirm_for_user(wanted, answer).await
+    }
+
+    /// After a failed extend, the lock is held all the same, so the error must not be a definite one.
+    #[cfg(feature = "cli")]
+    async fn confirm_for_user(&self, wanted: &Acquire, answer: Answer) -> Result<Outcome, ClientError> {
+        let unknown = |error| ClientError::Unknown {
+            last: format!("the lock was granted, but its first extend failed: {error}"),
+        };
+        Ok(self.confirm(wanted, answer).await.map_err(unknown)?.outcome)
+    }
+
     /// Waits in the line for at most a few seconds, and confirms a grant. Another node is asked if one hangs.
     #[cfg(feature = "cli")]
     pub(crate) async fn request_in_line(&self, wanted: &Acquire, wait: Duration) -> Result<Outcome, ClientError> {
-        let attempt = wait.min(crate::client::acquire::WAIT_MAX);
+        let attempt = wait.min(WAIT_MAX);
         let answer = self.perform_in_line(wanted.clone(), attempt, wait).await?;
-        Ok(self.confirm(wanted, answer).await?.outcome)
+        self.confirm_for_user(wanted, answer).await
     }
 }

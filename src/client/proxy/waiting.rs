@@ -15,9 +15,7 @@ use crate::lock::{Acquire, Command, Outcome, Request};
 const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 /// The pause after a request that got no place.
 const PAUSE: Duration = Duration::from_millis(100);
-/// The maximum lease of a place without a session. If this node fails, the place blocks others for at most this time.
-const PLACE_MS_MAX: u64 = 15_000;
-/// The minimum lease of such a place, so that it lasts until the next request.
+/// The minimum lease of a place without a session, so that it lasts until the next request.
 const PLACE_MS_MIN: u64 = 1_500;
 /// The maximum time for which the command that gives up a place is repeated.
 const GIVE_UP_MAX: Duration = Duration::from_mins(10);
@@ -58,7 +56,7 @@ impl Proxy {
     /// [`ClientError`] if a limit is reached, or if the cluster does not reply. `wanted` may hold the lock all the
     /// same.
     pub async fn wait_for_turn(&self, wanted: &Acquire, time: Duration) -> Result<(), ClientError> {
-        let ttl_ms = wanted.ttl_ms.clamp(PLACE_MS_MIN, PLACE_MS_MAX);
+        let ttl_ms = wanted.ttl_ms.clamp(PLACE_MS_MIN, limits::KEPT_PLACE_TTL_MS_MAX);
         let place = self.place(wanted.leave(), Duration::from_millis(ttl_ms))?;
         let waiting = self.wait_in_line(Acquire {
             ttl_ms,
