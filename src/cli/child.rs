@@ -6,8 +6,8 @@
 //! until the lock is lost, a watcher process ends the group ([`helper`]).
 //!
 //! Two things are not supported on purpose. When the command ends by itself, `kapu` does not wait for the background
-//! processes that it leaves behind. And a daemon is not found: a process that has left the group, and whose parent has
-//! ended.
+//! processes that it leaves behind. And a daemon is not found: a process that leaves the group, and whose parent ends
+//! within half a second.
 
 mod group;
 pub mod helper;
@@ -124,11 +124,7 @@ impl Child {
 
     /// Follows the groups that the command starts. Call this at least once a second.
     pub fn track_groups(&mut self) {
-        // Ctrl-C ends a shell before this process can search. Without a terminal, it searches before each signal.
-        match self.terminal {
-            Some(_) => self.groups.search(),
-            None => self.groups.forget_ended(),
-        }
+        self.groups.search();
     }
 
     fn tell_watcher(&self) {

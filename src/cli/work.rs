@@ -130,7 +130,7 @@ fn variables(guards: &LockGuards) -> [(&'static str, OsString); 4] {
 /// Waits for the end of the command, forwards signals to it, and stops it if the lock is lost.
 async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, times: Times) -> Result<Exit, Failure> {
     let grace = times.grace;
-    let mut warned = false;
+    let (mut warned, mut has_forwarded) = (false, false);
     let time_over = SystemClock.sleep(times.at_most.unwrap_or(Duration::MAX));
     tokio::pin!(time_over);
     loop {
@@ -152,7 +152,10 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
                 end(&mut child, grace).await;
                 return Err(Failure::new(Exit::TimeOver, "the command was stopped after the time of --at-most"));
             }
-            stop = signals.next() => child.forward(stop),
+            stop = signals.next() => {
+                has_forwarded = true;
+                child.forward(stop);
+            }
             change = child.next() => match change {
                 Change::Ended(exit) => {
                     if !child.has_run() {
@@ -160,7 +163,7 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
                     }
                     child.share_interrupt(exit);
                     // A signal may have ended only a shell, and not the work below it.
-                    if (signals.is_stopping || matches!(exit, Exit::Signal(_))) && guards.is_held() {
+                    if (has_forwarded || is_by_signal(exit)) && guards.is_held() {
                         end(&mut child, grace).await;
                     }
                     if guards.is_held() {
@@ -195,6 +198,12 @@ async fn end(child: &mut Child, grace: Duration) {
     };
     child.allow(lease);
     child.end_within(Stop::Terminate, grace).await;
+}
+
+/// Whether a signal has ended the command. A shell that traps one exits with the same code, by convention.
+fn is_by_signal(exit: Exit) -> bool {
+    let stops = [Stop::Hangup, Stop::Interrupt, Stop::Terminate];
+    matches!(exit, Exit::Signal(_)) || stops.iter().any(|stop| stop.exit().code() == exit.code())
 }
 
 /// Which lock is lost, and why.

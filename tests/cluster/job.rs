@@ -72,6 +72,26 @@ async fn work_in_another_group_ends_after_a_signal_has_ended_its_shell() {
     }
 }
 
+/// Symptom: the watcher ended the shell just before `kapu` searched for its groups. Several locks, because the order
+/// varies.
+#[tokio::test]
+async fn work_in_another_group_ends_with_the_lease() {
+    const LOCKS: usize = 6;
+    let cluster = Cluster::start(1).await;
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let file = directory.path().join("pids");
+    let script = "timeout 600 sh -c 'trap \"\" TERM; echo $$ >> \"$0\"; exec sleep 600' \"$0\"; true";
+    let start = |number: usize| {
+        let name = number.to_string();
+        let mut command = cluster.at(&["lock", &name, "--ttl", "2s", "--grace", "1s", "--", "sh", "-c", script]);
+        Process::start(command.arg(&file))
+    };
+    let _locks: Vec<_> = (0..LOCKS).map(start).collect();
+    let pids = pids(&file, LOCKS).await;
+    cluster.signal(NodeId(1), Signal::STOP);
+    all_end(&pids).await;
+}
+
 /// The watcher of a command: the child process of `kapu` with this name.
 async fn watcher(lock: &Process, earlier: Option<Pid>) -> Pid {
     until("kapu has a watcher", async || {

@@ -590,9 +590,6 @@ pub mod invalid_input {
         LongDelay = 9,
         ManyHolds = 10,
         BadIdentity = 11,
-        /// With these two, `value` is the limit that the operator has set.
-        PermitsAboveSetting = 12,
-        InfoAboveSetting = 13,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -613,8 +610,6 @@ pub mod invalid_input {
                 Self::LongDelay => "KIND_LONG_DELAY",
                 Self::ManyHolds => "KIND_MANY_HOLDS",
                 Self::BadIdentity => "KIND_BAD_IDENTITY",
-                Self::PermitsAboveSetting => "KIND_PERMITS_ABOVE_SETTING",
-                Self::InfoAboveSetting => "KIND_INFO_ABOVE_SETTING",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -632,8 +627,6 @@ pub mod invalid_input {
                 "KIND_LONG_DELAY" => Some(Self::LongDelay),
                 "KIND_MANY_HOLDS" => Some(Self::ManyHolds),
                 "KIND_BAD_IDENTITY" => Some(Self::BadIdentity),
-                "KIND_PERMITS_ABOVE_SETTING" => Some(Self::PermitsAboveSetting),
-                "KIND_INFO_ABOVE_SETTING" => Some(Self::InfoAboveSetting),
                 _ => None,
             }
         }

@@ -1,10 +1,10 @@
 //! The process groups of a command: its own, and those that its processes have started.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
+use rustix::process::{Pid, Signal, getpgid, getpgrp, kill_process_group, test_kill_process_group};
 
 use crate::clock::{Clock, SystemClock};
 
@@ -44,7 +44,8 @@ impl Group {
 
 /// The group of a command, and the groups that its processes have started, as `timeout` does.
 ///
-/// These are found in `/proc`, through their parents. So search before a signal ends a parent.
+/// These are found in `/proc`, through their parents. A signal from another process may end a parent at any time, so
+/// search at least once a second, and before each signal.
 #[derive(Clone, Debug)]
 pub struct Groups {
     /// The group of the command.
@@ -63,21 +64,18 @@ impl Groups {
         [self.own].into_iter().chain(self.descendants.iter().copied())
     }
 
-    /// Forgets the groups that have ended. Call this often, because their ids may be used again.
-    pub fn forget_ended(&mut self) {
-        self.descendants.retain(|group| !group.has_ended());
-    }
-
-    /// Adds new groups.
+    /// Adds new groups, and forgets those that have ended, because their ids may be used again.
     pub fn search(&mut self) {
-        let processes = processes();
-        let group_of = |pid| processes.get(&pid).map(|process| process.group);
-        self.forget_ended();
-        while let Some(new) = processes.iter().find_map(|(pid, &Process { parent, group })| {
-            let is_new = group.0.as_raw_pid() == *pid && self.all().all(|known| known != group);
-            (is_new && self.all().any(|known| Some(known) == group_of(parent))).then_some(group)
-        }) {
-            self.descendants.push(new);
+        self.descendants.retain(|group| !group.has_ended());
+        let mut parents = Vec::from_iter(self.all().map(Group::leader));
+        let mut seen = BTreeSet::from_iter(parents.iter().map(|pid| pid.as_raw_pid()));
+        while let Some(parent) = parents.pop() {
+            for child in children(parent).into_iter().filter(|pid| seen.insert(pid.as_raw_pid())) {
+                let is_new = |group: &Group| group.0 != getpgrp() && self.all().all(|known| known != *group);
+                let new = getpgid(Some(child)).ok().map(Group).filter(is_new);
+                self.descendants.extend(new);
+                parents.push(child);
+            }
         }
     }
 
@@ -102,24 +100,13 @@ impl Groups {
     }
 }
 
-struct Process {
-    parent: i32,
-    group: Group,
-}
-
-/// All processes by their ids; none if the system has no `/proc`.
-fn processes() -> BTreeMap<i32, Process> {
-    let read = |entry: std::fs::DirEntry| {
-        let pid = entry.file_name().to_str()?.parse().ok()?;
-        #[expect(clippy::disallowed_methods, reason = "the file is not in a data directory")]
-        let stat = std::fs::read(entry.path().join("stat")).ok()?;
-        // The name is in parentheses, and may have any bytes. The state, the parent and the group follow.
-        let rest = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?;
-        let mut numbers = rest.split_whitespace().skip(1).map(|field| field.parse().ok());
-        let (parent, group) = (numbers.next()??, numbers.next()?.filter(|id| *id > 0)?);
-        let group = Group(Pid::from_raw(group)?);
-        Some((pid, Process { parent, group }))
-    };
-    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(read).collect()
+/// The children of all threads of a process; none if the system does not list them.
+fn children(parent: Pid) -> Vec<Pid> {
+    let threads = std::fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten();
+    let lists = threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("children")).ok());
+    let text: String = lists.collect();
+    let pids = text
+        .split_whitespace()
+        .filter_map(|pid| Pid::from_raw(pid.parse().ok()?));
+    pids.collect()
 }

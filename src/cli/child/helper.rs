@@ -182,9 +182,10 @@ impl Lease {
 ///
 /// Normally the parent ends its command when the lease has ended. It cannot do so while it is suspended or gets no CPU
 /// time.
-fn wait_for_end(pipe: impl AsFd) -> Duration {
+fn wait_for_end(pipe: impl AsFd, groups: &mut Groups) -> Duration {
     let mut lease = None::<Lease>;
     loop {
+        groups.search();
         let left = lease.map(|lease| lease.until.saturating_sub(SystemClock.now_with_suspend()));
         let timeout = left.and_then(|left| Timespec::try_from(left.min(SUSPEND_CHECK)).ok());
         let is_ready = poll(&mut [PollFd::new(&pipe, PollFlags::IN)], timeout.as_ref()).unwrap_or(0) > 0;
@@ -207,10 +208,10 @@ async fn watch(group: i32, back: i32) -> Result<Exit, Failure> {
     let Some(group) = Pid::from_raw(group) else {
         return Err(Failure::new(Exit::Usage, "0 is not a process group"));
     };
-    let grace = wait_for_end(io::stdin());
-    let terminal = Terminal::open();
     let group = Group::new(group);
     let mut groups = Groups::new(group);
+    let grace = wait_for_end(io::stdin(), &mut groups);
+    let terminal = Terminal::open();
     groups.signal(Signal::TERM);
     tokio::select! {
         biased;

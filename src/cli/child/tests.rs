@@ -110,11 +110,19 @@ fn all_dead(group: Pid) -> bool {
 /// Symptom: the work below `timeout`, which starts a group of its own, ran beside the next holder.
 #[tokio::test]
 async fn a_group_that_the_command_has_started_is_stopped_with_it() {
-    let mut child = start("timeout 60 sh -c 'trap \"\" TERM; echo $PPID; exec sleep 60'; true");
+    let work = "sh -c 'trap \"\" TERM; read line; echo $$; exec sleep 60'";
+    assert_work_ends(&format!("echo | timeout 60 {work}; true")).await;
+    // The leader of this group ends before the search.
+    assert_work_ends(&format!("exec bash -c 'set -m; true | \"$@\"; true' bash {work}")).await;
+}
+
+/// `script` prints the id of a process in another group.
+async fn assert_work_ends(script: &str) {
+    let mut child = start(script);
     let mut line = String::new();
     let mut stdout = BufReader::new(child.process.stdout.take().unwrap());
     stdout.read_line(&mut line).await.unwrap();
-    let group = Pid::from_raw(line.trim().parse().unwrap()).unwrap();
+    let group = rustix::process::getpgid(Pid::from_raw(line.trim().parse().unwrap())).unwrap();
     assert_ne!(group, child.groups.own.leader());
     stop(&mut child, SHORT).await;
     for _ in 0..400 {
