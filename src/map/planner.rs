@@ -292,6 +292,7 @@ impl<'a> Planner<'a> {
         let rank = |id: &NodeId| {
             let node = &self.nodes[id];
             (
+                node.health == Health::Lost,
                 !node.takes_replicas,
                 node.health,
                 self.neighbours(*id, voters, Some(*id)),

@@ -23,7 +23,7 @@ impl NodeHandle {
         match request {
             AdminRequest::Admit { id, node } => self.admit(id, node).await,
             AdminRequest::Remove(node, RemovalStep::Check(partition)) => self.check_removal(partition, node).await,
-            AdminRequest::Remove(node, RemovalStep::Begin) => self.command(MapCommand::Remove { id: node }).await,
+            AdminRequest::Remove(node, RemovalStep::Begin) => self.begin_removal(node).await,
             AdminRequest::Remove(node, RemovalStep::Watch) => self.watch_removal(node).await,
             AdminRequest::Remove(node, RemovalStep::Cancel) => self.command(MapCommand::Keep { id: node }).await,
             AdminRequest::Remove(node, RemovalStep::Drain) => self.drain(node).await,
@@ -74,7 +74,17 @@ impl NodeHandle {
         }
     }
 
+    async fn begin_removal(&self, node: NodeId) -> Result<AdminReply, AdminError> {
+        let _alone = self.0.emptying.lock().await;
+        let map = self.read_map().await?;
+        // An operator may want fewer nodes than replicas, but not a cluster that the next failure stops.
+        let needed = map.replication.min(TOLERANT_VOTERS_MIN);
+        check_live_nodes(&map, node, needed, |other| self.is_live(other))?;
+        self.command(MapCommand::Remove { id: node }).await
+    }
+
     async fn drain(&self, node: NodeId) -> Result<AdminReply, AdminError> {
+        let _alone = self.0.emptying.lock().await;
         let map = self.read_map().await?;
         check_live_nodes(&map, node, map.replication, |other| self.is_live(other))?;
         self.command(MapCommand::Drain { id: node }).await?;
@@ -89,9 +99,6 @@ impl NodeHandle {
             if map.is_founded() && !map.nodes.contains_key(&node) && !map.has_forgotten(node) {
                 return Err(MapRefusal::NotMember(node).into());
             }
-            // An operator may want fewer nodes than replicas, but not a cluster that the next failure stops.
-            let needed = map.replication.min(TOLERANT_VOTERS_MIN);
-            check_live_nodes(&map, node, needed, |other| self.is_live(other))?;
         }
         let checked = self.order(partition, |reply| Event::CheckRemoval { node, reply }).await;
         let name = |why: String| AdminError::Refused(format!("{} needs node {node}: {why}", self.name(partition)));

@@ -49,6 +49,8 @@ pub(super) struct Inner {
     pub feed: Feed,
     pub failure: FailureCell,
     pub backups: Backups,
+    /// Held from the check of a removal or a drain until it is in the map, so that two cannot count on each other.
+    pub emptying: tokio::sync::Mutex<()>,
     pub metrics: Option<Arc<Metrics>>,
 }
 

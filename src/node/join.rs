@@ -10,7 +10,7 @@ use crate::admin::{Administrator, Admission};
 use crate::config::{NodeConfig, check_reachable};
 use crate::env::Env;
 use crate::error::AdminError;
-use crate::map::MapNode;
+use crate::map::{Health, MapNode};
 use crate::node::{Node, NodeBuilder, NodeHandle, StartError, other_members};
 use crate::storage::{self, Home};
 use crate::types::{ClusterId, Incarnation, NodeId, StorageId};
@@ -188,8 +188,10 @@ impl NodeHandle {
     #[must_use]
     pub fn is_settled(&self) -> bool {
         let ((own, address, priority), map) = (self.own_address(), self.map());
+        // The leader may know that a silent node is lost.
+        let health = |node| if self.is_live(node) { Health::Live } else { Health::Lost };
         let mut awaited = map.each_placement().filter(|(partition, placement)| {
-            let wanted = map.voters_wanted(*partition, |node| self.0.directory.health(node));
+            let wanted = map.voters_wanted(*partition, health);
             let has_room = placement.voters.len() < wanted && map.takes_replicas(own);
             placement.incoming.contains(&own) || has_room && !placement.voters.contains(&own)
         });

@@ -103,6 +103,7 @@ impl NodeBuilder {
         let handle = NodeHandle(Arc::new(Inner {
             own: own.node,
             backups: Backups::new(&shared, stopped.clone()),
+            emptying: tokio::sync::Mutex::default(),
             directory: Arc::clone(&exchange.directory),
             config,
             clock: Arc::clone(&env.clock),

@@ -296,3 +296,16 @@ fn a_replaced_node_loses_its_vote_in_the_system_partition() {
     cluster.settle();
     assert_eq!(cluster.map.placements[12].voters.len(), 5);
 }
+
+#[test]
+fn a_lost_node_loses_its_vote_before_one_that_is_being_removed() {
+    let mut cluster = Cluster::new("aaaaa", 12);
+    cluster.map.apply(&MapCommand::Remove { id: NodeId(2) });
+    cluster.health.insert(1, Health::Lost);
+    cluster.settle();
+    let voters = &cluster.map.placements[12].voters;
+    assert!(
+        !voters.contains(&NodeId(1)) && voters.contains(&NodeId(2)),
+        "{voters:?}"
+    );
+}
