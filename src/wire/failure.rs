@@ -17,6 +17,11 @@ pub(super) fn encode_failure(error: &RequestError) -> pb::Failure {
     let code = match error {
         RequestError::InvalidInput(input) => {
             failure.invalid_input = Some(encode_input(input));
+            failure.limit = match *input {
+                InvalidInput::PermitsAboveSetting(limit) => limit.into(),
+                InvalidInput::InfoAboveSetting(limit) => limit as u64,
+                _ => 0,
+            };
             Code::InvalidInput
         }
         RequestError::NotLeader(error) => {
@@ -72,6 +77,9 @@ fn encode_input(input: &InvalidInput) -> pb::InvalidInput {
         InvalidInput::BadTtl(ttl_ms) => (Kind::BadTtl, ttl_ms),
         InvalidInput::LongInfo(length) => (Kind::LongInfo, length as u64),
         InvalidInput::ManyPermits(permits) => (Kind::ManyPermits, permits.into()),
+        // Older clients know these kinds. They show the smallest value that is too large.
+        InvalidInput::PermitsAboveSetting(limit) => (Kind::ManyPermits, u64::from(limit) + 1),
+        InvalidInput::InfoAboveSetting(limit) => (Kind::LongInfo, (limit as u64).saturating_add(1)),
         InvalidInput::LongDelay(delay_ms) => (Kind::LongDelay, delay_ms.into()),
         InvalidInput::ManyHolds(bytes) => (Kind::ManyHolds, bytes as u64),
         InvalidInput::NoOperation => (Kind::NoOperation, 0),
@@ -85,7 +93,7 @@ fn encode_input(input: &InvalidInput) -> pb::InvalidInput {
 pub(super) fn decode_failure(failure: &pb::Failure) -> Result<RequestError, DecodeError> {
     Ok(match Code::try_from(failure.code).unwrap_or_default() {
         Code::Unspecified => return Err(DecodeError::Missing("a known kind of failure")),
-        Code::InvalidInput => decode_input(failure.invalid_input.unwrap_or_default())?.into(),
+        Code::InvalidInput => decode_input(failure.invalid_input.unwrap_or_default(), failure.limit)?.into(),
         Code::NotLeader => decode_not_leader(failure.not_leader.clone().unwrap_or_default()).into(),
         Code::Overloaded => RequestError::Overloaded(Overloaded {
             what: "a queue in the node",
@@ -117,9 +125,11 @@ fn decode_not_leader(not_leader: pb::NotLeader) -> NotLeader {
     }
 }
 
-fn decode_input(input: pb::InvalidInput) -> Result<InvalidInput, DecodeError> {
-    let length = usize::try_from(input.value).unwrap_or(usize::MAX);
-    let number = u32::try_from(input.value).unwrap_or(u32::MAX);
+/// `limit` is zero, unless the input is above a setting of the node.
+fn decode_input(input: pb::InvalidInput, limit: u64) -> Result<InvalidInput, DecodeError> {
+    let value = if limit > 0 { limit } else { input.value };
+    let length = usize::try_from(value).unwrap_or(usize::MAX);
+    let number = u32::try_from(value).unwrap_or(u32::MAX);
     Ok(match Kind::try_from(input.kind).unwrap_or_default() {
         Kind::Unspecified => return Err(DecodeError::Missing("a known kind of invalid input")),
         Kind::EmptyResource => InvalidInput::EmptyResource,
@@ -128,6 +138,8 @@ fn decode_input(input: pb::InvalidInput) -> Result<InvalidInput, DecodeError> {
         Kind::BadIdentity => InvalidInput::BadIdentity,
         Kind::LongOwner => InvalidInput::LongOwner(length),
         Kind::BadTtl => InvalidInput::BadTtl(input.value),
+        Kind::LongInfo if limit > 0 => InvalidInput::InfoAboveSetting(length),
+        Kind::ManyPermits if limit > 0 => InvalidInput::PermitsAboveSetting(number),
         Kind::LongInfo => InvalidInput::LongInfo(length),
         Kind::ManyPermits => InvalidInput::ManyPermits(number),
         Kind::LongDelay => InvalidInput::LongDelay(number),

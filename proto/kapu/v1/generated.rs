@@ -455,7 +455,7 @@ pub struct Failure {
     /// With CODE_INVALID_INPUT.
     #[prost(message, optional, tag = "4")]
     pub invalid_input: ::core::option::Option<InvalidInput>,
-    /// With CODE_OVERLOADED and the codes that end with FULL: the limit.
+    /// With CODE_OVERLOADED and the codes that end with FULL: the limit. With CODE_INVALID_INPUT: the limit, if the operator has set it.
     #[prost(uint64, tag = "5")]
     pub limit: u64,
     /// With CODE_OTHER_CLUSTER: the cluster that the node belongs to.

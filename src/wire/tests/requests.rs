@@ -224,8 +224,8 @@ pub fn error() -> impl Strategy<Value = RequestError> {
             6 => InvalidInput::ManyPermits(number),
             7 => InvalidInput::LongDelay(number),
             8 => InvalidInput::ManyHolds(length),
-            9 => InvalidInput::PermitsAboveSetting(number),
-            10 => InvalidInput::InfoAboveSetting(length),
+            9 => InvalidInput::PermitsAboveSetting(number.max(1)),
+            10 => InvalidInput::InfoAboveSetting(length.max(1)),
             _ => InvalidInput::NoOperation,
         });
     let leader = (1..=u64::MAX, ".{0,30}").prop_map(|(node, address)| LeaderHint {
