@@ -12,7 +12,8 @@ use crate::types::{ClusterId, FeatureLevel, Index, NodeId, PartitionId, Term};
 pub struct SecurityStatus {
     /// A hash of the access file, the CAs and the revocation lists in use. It should be equal on all nodes.
     pub hash: u64,
-    /// Empty, unless something is wrong with its certificate, a new file or its audit log.
+    /// Empty, unless something is wrong with its certificate, a new file or its audit log, or if it has found a
+    /// second cluster with its name.
     pub warning: String,
 }
 

@@ -35,7 +35,8 @@ pub mod signals;
 pub mod status;
 pub mod stderr;
 pub mod view;
-pub mod watch;
+pub mod warnings;
+mod watch;
 pub mod work;
 
 use std::future::Future;

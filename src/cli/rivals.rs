@@ -10,10 +10,11 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
+use crate::cli::warnings::{Topic, Warnings};
 use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
 use crate::error::CallError;
@@ -142,16 +143,33 @@ async fn accepts_connections(address: &str) -> bool {
     }
 }
 
+/// The addresses that do not lead to `own`.
+async fn other_addresses(addresses: Vec<String>, own: &str) -> Vec<String> {
+    let resolve = async |address: &str| BTreeSet::from_iter(lookup_host(address).await.into_iter().flatten());
+    let mut others = Vec::new();
+    for address in addresses.into_iter().filter(|address| address != own) {
+        if resolve(&address).await.is_disjoint(&resolve(own).await) {
+            others.push(address);
+        }
+    }
+    others
+}
+
 /// Looks for rivals until another node has joined this one. Call this when the node listens, so that two nodes that
 /// start together cannot both miss the other.
 ///
 /// # Errors
-/// If a rival is found at the start or during the pause. A later rival is only logged, because clients may hold locks
-/// here.
-pub async fn watch(node: NodeHandle, data_dir: &Path, credentials: Credentials) -> Result<(), Failure> {
-    let (file, mut addresses) = (data_dir.join(OLD_NODES), remembered(data_dir));
+/// If a rival is found at the start or during the pause. A later rival is only reported, because clients may hold
+/// locks here.
+pub async fn watch(
+    node: NodeHandle,
+    data_dir: &Path,
+    credentials: Credentials,
+    warnings: &Warnings,
+) -> Result<(), Failure> {
+    let file = data_dir.join(OLD_NODES);
     // With --access and without TLS, this node would refuse its own request.
-    addresses.retain(|address| *address != node.config().client_address);
+    let addresses = other_addresses(remembered(data_dir), &node.config().client_address).await;
     if addresses.is_empty() {
         return Ok(());
     }
@@ -162,6 +180,7 @@ pub async fn watch(node: NodeHandle, data_dir: &Path, credentials: Credentials) 
     }
     for round in (0_u64..).take_while(|_| node.map().nodes.len() <= 1) {
         let (replies, own) = (client.administrator().status().await, node.status());
+        let mut warning = None;
         for (address, reply) in replies.iter().filter(|(_, reply)| is_rival(&own.cluster, reply)) {
             let (rival, may_grant) = match reply {
                 Ok(found) if found.cluster_id == own.cluster_id => continue,
@@ -173,7 +192,7 @@ pub async fn watch(node: NodeHandle, data_dir: &Path, credentials: Credentials) 
                     "a node of another cluster with its name",
                     !own.predecessors.contains(&found.cluster_id),
                 ),
-                Err(_) => ("a node with other certificates", true),
+                Err(_) => ("a node of an unknown cluster, which refuses this one,", true),
             };
             let why = format!(
                 "this node was restored or recovered, but {rival} runs at {address}, and both may grant the same locks. Keep only one of them, and \
@@ -185,9 +204,14 @@ pub async fn watch(node: NodeHandle, data_dir: &Path, credentials: Credentials) 
                 return Err(Failure::new(Exit::NeedsOperator, why));
             }
             tracing::error!("{why}");
+            warning = Some(format!(
+                "{rival} runs at {address}, and may grant the same locks; see the log"
+            ));
         }
+        warnings.set(Topic::Rival, warning.as_deref());
         SystemClock.sleep(CHECK_EVERY).await;
     }
+    warnings.set(Topic::Rival, None);
     // If the file stays, the next start deletes it.
     drop(fs::remove_file(file));
     Ok(())

@@ -19,6 +19,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{note, print};
 use crate::cli::settings::{ServeConfig, Settings};
 use crate::cli::signals::Signals;
+use crate::cli::warnings::Warnings;
 use crate::cli::{Global, logging, rivals, seams};
 use crate::clock::{BoxFuture, Clock, SystemClock};
 use crate::config::{ConfigError, NodeConfig};
@@ -107,7 +108,8 @@ fn build_runtime(threads: usize) -> Result<tokio::runtime::Runtime, Failure> {
 async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> {
     let mut signals = Signals::catch()?;
     let parent_gone = parent_gone(with_parent);
-    let (security, security_status) = security::start(&config, &mut signals)?;
+    let warnings = Warnings::default();
+    let security = security::start(&config, &mut signals, warnings.clone())?;
     let credentials = security.credentials.clone();
     let network = GrpcNetwork::new(security, config.peer_protocol);
     let env = seams::node_env(network.clone(), &config.data_dir)?;
@@ -119,7 +121,7 @@ async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> 
         _ = signals.next() => return Ok(Exit::Yes),
         node = join::start(env, &config, &credentials) => node?,
     };
-    let clients = match Clients::listen(&config, &node, network, security_status).await {
+    let clients = match Clients::listen(&config, &node, network, warnings.status.subscribe()).await {
         Ok(clients) => clients,
         Err(failure) => {
             node.stop().await;
@@ -135,7 +137,7 @@ async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> 
         Box::pin(announcing.announce(config.node.client_address.clone())),
     );
     TokioSpawn.spawn("leaders", Box::pin(leaders::report(node.handle())));
-    let rivals = rivals::watch(node.handle(), &config.data_dir, credentials.clone());
+    let rivals = rivals::watch(node.handle(), &config.data_dir, credentials.clone(), &warnings);
     let result = tokio::select! {
         biased;
         failure = node.failed() => ended(failure),

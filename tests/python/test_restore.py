@@ -70,6 +70,7 @@ def test_of_two_recovered_nodes_the_second_ends(tmp_path):
         first.start()
         first.logs("a node of another cluster with its name")
         poll(first.is_ready)
+        assert "may grant the same locks" in kapu("status", "--check", "--endpoints", first.address, code=1)
         second.start()
         assert second.process.wait(TIMEOUT) == 78
 

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cli::audit_file;
@@ -13,20 +12,17 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::fail_stop::FailStop;
 use crate::cli::settings::ServeConfig;
 use crate::cli::signals::Signals;
+use crate::cli::warnings::{Topic, Warnings};
 use crate::clock::{Clock as _, SystemClock};
 use crate::env::{Spawn as _, TokioSpawn};
 use crate::security::{AccessList, Credentials, FileError, Security, Tls, read_file};
-use crate::status::SecurityStatus;
 
 /// How often the files are read. Notifications of the system would miss the links that Kubernetes exchanges.
 const POLL: Duration = Duration::from_millis(500);
 
 /// Reads the files, and starts to reload them. With TLS, an access file or an audit log, SIGHUP does not stop the
 /// node. It reloads the files.
-pub fn start(
-    config: &ServeConfig,
-    signals: &mut Signals,
-) -> Result<(Security, watch::Receiver<SecurityStatus>), Failure> {
+pub fn start(config: &ServeConfig, signals: &mut Signals, warnings: Warnings) -> Result<Security, Failure> {
     check_exposure(config)?;
     let settings = &config.security;
     let tls = settings
@@ -34,10 +30,9 @@ pub fn start(
         .as_ref()
         .map(|folder| Tls::load_for_node(folder, &settings.node_name))
         .transpose()?;
-    let (publisher, status) = watch::channel(SecurityStatus::default());
     let is_open = tls.is_none() && settings.access.is_none();
     if is_open && settings.audit_log.is_none() {
-        return Ok((Security::default(), status));
+        return Ok(Security::default());
     }
     if tls.is_some() && settings.access.is_none() {
         tracing::warn!("without --access, this node refuses all clients except the certificate `admin`");
@@ -56,7 +51,7 @@ pub fn start(
         list,
         tls,
         access: settings.access.clone(),
-        publisher,
+        warnings,
         ..Reloader::default()
     };
     reloader.reload_access(true)?;
@@ -74,7 +69,7 @@ pub fn start(
     };
     TokioSpawn.spawn("hangups", Box::pin(forward));
     FailStop(Arc::new(TokioSpawn)).spawn_blocking("reload", Box::pin(async move { reloader.run(&requests) }));
-    Ok((security, status))
+    Ok(security)
 }
 
 fn check_exposure(config: &ServeConfig) -> Result<(), Failure> {
@@ -109,7 +104,7 @@ struct Reloader {
     tls: Option<Tls>,
     access: Option<PathBuf>,
     list: Arc<AccessList>,
-    publisher: watch::Sender<SecurityStatus>,
+    warnings: Warnings,
     /// The text of the access file at the last read, and the text that is in use.
     read: String,
     applied: Option<String>,
@@ -154,7 +149,6 @@ impl Reloader {
         Ok(is_changed)
     }
 
-    /// Each known client may read the status, so it has no details of the files.
     fn publish(&mut self, has_refused: bool) {
         let expiry = self
             .tls
@@ -165,22 +159,34 @@ impl Reloader {
         }
         self.expiry_warning.clone_from(&expiry);
         let is_refused = self.tls.as_ref().is_some_and(Tls::is_refused);
-        let warnings = [
-            is_refused.then_some("other nodes refuse its certificate; give it a new one"),
-            has_refused.then_some("it has refused a new file, and uses the old one; see its log"),
-            audit_file::is_failing().then_some("its audit log loses lines; see its log"),
-            expiry.as_deref(),
-        ];
+        for (topic, applies, text) in [
+            (
+                Topic::RefusedCertificate,
+                is_refused,
+                "other nodes refuse its certificate; give it a new one",
+            ),
+            (
+                Topic::RefusedFile,
+                has_refused,
+                "it has refused a new file, and uses the old one; see its log",
+            ),
+            (
+                Topic::AuditLog,
+                audit_file::is_failing(),
+                "its audit log loses lines; see its log",
+            ),
+        ] {
+            self.warnings.set(topic, applies.then_some(text));
+        }
+        self.warnings.set(Topic::Expiry, expiry.as_deref());
         let trust = self.tls.as_ref().map(Tls::trust);
         let in_use: String = trust.into_iter().chain(self.applied.clone()).collect();
-        self.publisher.send_replace(SecurityStatus {
-            hash: if in_use.is_empty() {
-                0
-            } else {
-                xxh3_64(in_use.as_bytes())
-            },
-            warning: Vec::from_iter(warnings.into_iter().flatten()).join(". Also, "),
-        });
+        let hash = if in_use.is_empty() {
+            0
+        } else {
+            xxh3_64(in_use.as_bytes())
+        };
+        self.warnings.status.send_modify(|status| status.hash = hash);
     }
 }
 
