@@ -6,8 +6,7 @@
 //! until the lock is lost, a watcher process ends the group ([`helper`]).
 //!
 //! Two things are not supported on purpose. When the command ends by itself, `kapu` does not wait for the background
-//! processes that it leaves behind. And a daemon is not found: a process that leaves the group, and whose parent ends
-//! within half a second.
+//! processes that it leaves behind. And a daemon is not found: a process in another session whose parent has ended.
 
 mod group;
 pub mod helper;

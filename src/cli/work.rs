@@ -130,7 +130,8 @@ fn variables(guards: &LockGuards) -> [(&'static str, OsString); 4] {
 /// Waits for the end of the command, forwards signals to it, and stops it if the lock is lost.
 async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, times: Times) -> Result<Exit, Failure> {
     let grace = times.grace;
-    let (mut warned, mut has_forwarded) = (false, false);
+    // An end of the command before `signal_until` counts as the effect of a forwarded signal.
+    let (mut warned, mut signal_until) = (false, Duration::ZERO);
     let time_over = SystemClock.sleep(times.at_most.unwrap_or(Duration::MAX));
     tokio::pin!(time_over);
     loop {
@@ -153,7 +154,7 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
                 return Err(Failure::new(Exit::TimeOver, "the command was stopped after the time of --at-most"));
             }
             stop = signals.next() => {
-                has_forwarded = true;
+                signal_until = SystemClock.now().saturating_add(grace);
                 child.forward(stop);
             }
             change = child.next() => match change {
@@ -163,7 +164,8 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
                     }
                     child.share_interrupt(exit);
                     // A signal may have ended only a shell, and not the work below it.
-                    if (has_forwarded || is_by_signal(exit)) && guards.is_held() {
+                    let was_signalled = signals.is_stopping || SystemClock.now() < signal_until;
+                    if (was_signalled || is_by_signal(exit)) && guards.is_held() {
                         end(&mut child, grace).await;
                     }
                     if guards.is_held() {

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use nix::unistd::{getpgrp, getsid};
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, getpgid, getpgrp, kill_process_group, test_kill_process_group};
+use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 
 use crate::clock::{Clock, SystemClock};
 
@@ -37,6 +38,14 @@ impl Group {
         }
     }
 
+    /// The group is zero for threads of the kernel, which only `nix` allows.
+    fn of(process: Pid) -> Option<Self> {
+        nix::unistd::getpgid(Some(nix::unistd::Pid::from_raw(process.as_raw_pid())))
+            .ok()
+            .and_then(|group| Pid::from_raw(group.as_raw()))
+            .map(Self)
+    }
+
     fn has_ended(self) -> bool {
         matches!(test_kill_process_group(self.0), Err(Errno::SRCH))
     }
@@ -64,24 +73,34 @@ impl Groups {
         [self.own].into_iter().chain(self.descendants.iter().copied())
     }
 
-    /// Adds new groups, and forgets those that have ended, because their ids may be used again.
+    /// Adds new groups, and forgets those that have ended, because their ids may be used again. A process in another
+    /// session may be about to become a daemon, so its group is not kept.
     pub fn search(&mut self) {
+        self.search_for(|pid| getsid(Some(nix::unistd::Pid::from_raw(pid.as_raw_pid()))) == getsid(None));
+    }
+
+    fn search_for(&mut self, counts: impl Fn(Pid) -> bool) {
         self.descendants.retain(|group| !group.has_ended());
-        let mut parents = Vec::from_iter(self.all().map(Group::leader));
+        let mut parents = processes();
+        parents.retain(|pid| Group::of(*pid).is_some_and(|group| self.contains(group)));
         let mut seen = BTreeSet::from_iter(parents.iter().map(|pid| pid.as_raw_pid()));
         while let Some(parent) = parents.pop() {
             for child in children(parent).into_iter().filter(|pid| seen.insert(pid.as_raw_pid())) {
-                let is_new = |group: &Group| group.0 != getpgrp() && self.all().all(|known| known != *group);
-                let new = getpgid(Some(child)).ok().map(Group).filter(is_new);
-                self.descendants.extend(new);
+                let new = Group::of(child)
+                    .filter(|group| group.0.as_raw_pid() != getpgrp().as_raw() && !self.contains(*group));
+                self.descendants.extend(new.filter(|_| counts(child)));
                 parents.push(child);
             }
         }
     }
 
-    /// Searches, and then sends a signal to all groups.
+    fn contains(&self, group: Group) -> bool {
+        self.all().any(|known| known == group)
+    }
+
+    /// Sends a signal to all groups, also to those in other sessions that still have their parents.
     pub fn signal(&mut self, signal: Signal) {
-        self.search();
+        self.search_for(|_| true);
         self.all().for_each(|group| group.signal(signal));
     }
 
@@ -98,6 +117,13 @@ impl Groups {
         self.all()
             .any(|group| matches!(test_kill_process_group(group.0), Err(Errno::PERM)))
     }
+}
+
+/// All processes; none if the system has no `/proc`.
+fn processes() -> Vec<Pid> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
+    pids.collect()
 }
 
 /// The children of all threads of a process; none if the system does not list them.

@@ -112,6 +112,11 @@ fn all_dead(group: Pid) -> bool {
 async fn a_group_that_the_command_has_started_is_stopped_with_it() {
     let work = "sh -c 'trap \"\" TERM; read line; echo $$; exec sleep 60'";
     assert_work_ends(&format!("echo | timeout 60 {work}; true")).await;
+    // The parent of the shell below has ended, so that shell is found only as a member of the group.
+    assert_work_ends(&format!(
+        "(sh -c 'sleep 0.1; echo | timeout 60 \"$@\"; true' sh {work} &); sleep 60"
+    ))
+    .await;
     // The leader of this group ends before the search.
     assert_work_ends(&format!("exec bash -c 'set -m; true | \"$@\"; true' bash {work}")).await;
 }
