@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::cli::view::ClusterView;
+use crate::limits::TOLERANT_VOTERS_MIN;
 use crate::status::{NodeInfo, PartitionStatus};
 use crate::types::{NodeId, list_nodes};
 
@@ -36,6 +37,18 @@ pub fn zones(view: &ClusterView) -> Option<String> {
     let count = view.leaders().filter(needs_one_zone).count();
     (count > 0 && zones.values().min() != zones.values().max()).then(|| format!(
         "{count} partitions would stop if one zone failed; to survive that, use nodes in three zones that are not drained"
+    ))
+}
+
+/// Warns of partitions that the next failure stops, although the replication is higher.
+pub fn few_voters(view: &ClusterView) -> Option<String> {
+    let needed = (view.statuses().next()?.replication as usize).min(TOLERANT_VOTERS_MIN);
+    let leaders = view.leaders();
+    let count = leaders
+        .filter(|(_, replica)| replica.membership.voters().count() < needed)
+        .count();
+    (count > 0).then(|| format!(
+        "{count} partitions have fewer than {needed} voters now, so the next failure stops them; start the missing nodes, or add new ones"
     ))
 }
 
@@ -116,6 +129,18 @@ mod tests {
             lacks_memory(&ClusterView::of((1..=3).map(answer).collect()), NodeId(3)).is_some()
         };
         assert_eq!([899, 900].map(lacks), [true, false]);
+    }
+
+    #[test]
+    fn two_voters_get_a_warning() {
+        let warns = [2, 3].map(|voters| {
+            let mut status = status(1, &[(Role::Leader, 1)]);
+            status.replication = 3;
+            let voters = (1..=voters).map(|id| (NodeId(id), format!("h{id}:1")));
+            status.partitions[0].membership = Membership::of_voters(voters).into();
+            few_voters(&ClusterView::of(vec![("h1:1".to_owned(), Ok(status))])).is_some()
+        });
+        assert_eq!(warns, [true, false]);
     }
 
     #[test]

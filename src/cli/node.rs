@@ -221,6 +221,9 @@ async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Dura
     })
     .await?;
     note(format_args!("all partitions have removed node {node}"));
+    // A node may have died during the removal.
+    let view = look(&client, PROGRESS_EVERY).await.completed(&client).await;
+    advice::few_voters(&view).iter().for_each(note);
     Ok(Exit::Yes)
 }
 

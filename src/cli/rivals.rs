@@ -155,8 +155,8 @@ async fn other_addresses(addresses: Vec<String>, own: &str) -> Vec<String> {
     others
 }
 
-/// Looks for rivals until another node has joined this one. Call this when the node listens, so that two nodes that
-/// start together cannot both miss the other.
+/// Looks for rivals until another node has joined this one, and there is none. Call this when the node listens, so that
+/// two nodes that start together cannot both miss the other.
 ///
 /// # Errors
 /// If a rival is found at the start or during the pause. A later rival is only reported, because clients may hold
@@ -178,10 +178,13 @@ pub async fn watch(
     while Some(node.map().cluster) != node.cluster() {
         SystemClock.sleep(MAP_CHECK_EVERY).await;
     }
-    for round in (0_u64..).take_while(|_| node.map().nodes.len() <= 1) {
+    for round in 0_u64.. {
         let (replies, own) = (client.administrator().status().await, node.status());
-        let mut warning = None;
-        for (address, reply) in replies.iter().filter(|(_, reply)| is_rival(&own.cluster, reply)) {
+        let (map, mut warning) = (node.map(), None);
+        let is_alone = map.nodes.len() <= 1;
+        let is_member = |address: &str| map.nodes.values().any(|known| known.client_address == address);
+        let others = replies.iter().filter(|(address, _)| !is_member(address));
+        for (address, reply) in others.filter(|(_, reply)| is_rival(&own.cluster, reply)) {
             let (rival, may_grant) = match reply {
                 Ok(found) if found.cluster_id == own.cluster_id => continue,
                 Ok(found) if found.replicas().any(|replica| replica.leader.is_some()) => {
@@ -200,7 +203,7 @@ pub async fn watch(
                  and start this node again",
                 file.display()
             );
-            if may_grant && (round == 0 || own.pause_seconds() > 0) {
+            if may_grant && is_alone && (round == 0 || own.pause_seconds() > 0) {
                 return Err(Failure::new(Exit::NeedsOperator, why));
             }
             tracing::error!("{why}");
@@ -209,9 +212,11 @@ pub async fn watch(
             ));
         }
         warnings.set(Topic::Rival, warning.as_deref());
+        if !is_alone && warning.is_none() {
+            break;
+        }
         SystemClock.sleep(CHECK_EVERY).await;
     }
-    warnings.set(Topic::Rival, None);
     // If the file stays, the next start deletes it.
     drop(fs::remove_file(file));
     Ok(())
