@@ -2,7 +2,7 @@
 //!
 //! A rival is another cluster with the same name, at the addresses of the old nodes. It would grant the same locks. It
 //! may be the old cluster, an empty one that its nodes have founded, or a second new one. An operator may restore or
-//! recover on all machines before any of them runs, so the new node looks again while it is alone.
+//! recover on all machines before any of them runs, so the new node looks again while it runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};

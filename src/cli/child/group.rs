@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use nix::unistd::{getpgrp, getsid};
+use nix::unistd::{getpgid, getpgrp, getsid};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 
@@ -38,12 +38,8 @@ impl Group {
         }
     }
 
-    /// The group is zero for threads of the kernel, which only `nix` allows.
     fn of(process: Pid) -> Option<Self> {
-        nix::unistd::getpgid(Some(nix::unistd::Pid::from_raw(process.as_raw_pid())))
-            .ok()
-            .and_then(|group| Pid::from_raw(group.as_raw()))
-            .map(Self)
+        Pid::from_raw(getpgid(Some(for_nix(process))).ok()?.as_raw()).map(Self)
     }
 
     fn has_ended(self) -> bool {
@@ -76,7 +72,7 @@ impl Groups {
     /// Adds new groups, and forgets those that have ended, because their ids may be used again. A process in another
     /// session may be about to become a daemon, so its group is not kept.
     pub fn search(&mut self) {
-        self.search_for(|pid| getsid(Some(nix::unistd::Pid::from_raw(pid.as_raw_pid()))) == getsid(None));
+        self.search_for(|pid| getsid(Some(for_nix(pid))) == getsid(None));
     }
 
     fn search_for(&mut self, counts: impl Fn(Pid) -> bool) {
@@ -86,8 +82,7 @@ impl Groups {
         let mut seen = BTreeSet::from_iter(parents.iter().map(|pid| pid.as_raw_pid()));
         while let Some(parent) = parents.pop() {
             for child in children(parent).into_iter().filter(|pid| seen.insert(pid.as_raw_pid())) {
-                let new = Group::of(child)
-                    .filter(|group| group.0.as_raw_pid() != getpgrp().as_raw() && !self.contains(*group));
+                let new = Group::of(child).filter(|group| for_nix(group.0) != getpgrp() && !self.contains(*group));
                 self.descendants.extend(new.filter(|_| counts(child)));
                 parents.push(child);
             }
@@ -117,6 +112,11 @@ impl Groups {
         self.all()
             .any(|group| matches!(test_kill_process_group(group.0), Err(Errno::PERM)))
     }
+}
+
+/// Threads of the kernel have the group and the session zero, which `rustix` does not allow.
+fn for_nix(pid: Pid) -> nix::unistd::Pid {
+    nix::unistd::Pid::from_raw(pid.as_raw_pid())
 }
 
 /// All processes; none if the system has no `/proc`.
