@@ -35,7 +35,7 @@ macro_rules! regressions {
     };
 }
 
-const REGRESSIONS: [Regression; 9] = regressions![
+const REGRESSIONS: [Regression; 11] = regressions![
     "corrupt_disk_copied" turns on "faults_skipped",
     "last_member_on_old_disk" turns on "faults_skipped",
     "two_members_moved_at_once" turns on "move",
@@ -45,6 +45,8 @@ const REGRESSIONS: [Regression; 9] = regressions![
     "removed_node_on_wiped_disk" turns on "move_all",
     "lease_read_from_deposed_leader" turns on "stall_sync",
     "refused_by_a_node_with_an_old_map" turns on "leave",
+    "moved_with_old_addresses" turns on "move",
+    "failed_record_survived" turns on "false_refusal",
 ];
 
 /// `cargo sim regressions`

@@ -69,6 +69,8 @@ fn open(bytes: &[u8]) -> Option<redb::Database> {
         .ok()
 }
 
+/// The disk id that a false refusal expects.
+const WRONG_DISK: StorageId = StorageId(1);
 const LOG: &str = "log.redb";
 const BLOBS: &str = "log.blobs";
 const SECTOR: usize = 512;
@@ -242,22 +244,32 @@ impl Cluster {
         // Other faults must count this loss while the record is being written.
         self.register(|register| register.begin_loss(node));
         let life = PeerLife {
-            storage_id: StorageId(1),
+            storage_id: WRONG_DISK,
             incarnation: Incarnation::new(1, 0),
             commits: 0,
         };
         let (done, kept) = oneshot::channel();
         let done = Box::new(move || done.send(()).unwrap_or_default());
         (opened.remember)(Fact::Peer(NodeId(node), Some(life)), done);
-        let is_kept = kept.await.is_ok();
+        let is_confirmed = kept.await.is_ok();
         let Opened { log, state, closed, .. } = opened;
         drop((log, state));
         closed.await;
         self.register(|register| register.end_loss(node));
-        if is_kept {
+        if is_confirmed || self.has_wrong_record(node, by) {
             self.count_event(|events| events.falsely_refused += 1);
             self.damage(node, Damage::FalselyRefused, None);
         }
+    }
+
+    /// Whether a write of the wrong disk id has survived although it failed. Cuts the power of `by` to decide that.
+    fn has_wrong_record(&self, node: u64, by: u64) -> bool {
+        self.crash(by);
+        let life = self
+            .open_durable(by)
+            .ok()
+            .and_then(|opened| opened.peers.get(&NodeId(node)).copied());
+        life.is_some_and(|life| life.storage_id == WRONG_DISK)
     }
 
     /// Whether all other members are running and have durably recorded a start of `node` after start number `starts`.

@@ -16,7 +16,6 @@ use super::Cluster;
 use crate::evidence::{DurableReplica, Voters};
 use crate::trace::Trace;
 use crate::world::clock::SimClock;
-use crate::world::disk::DiskState;
 
 impl Cluster {
     /// The durable state of every partition on every disk. If a disk cannot be read and was not damaged, that is a
@@ -25,14 +24,11 @@ impl Cluster {
     pub fn durable(&self) -> Vec<DurableReplica> {
         let mut replicas = Vec::new();
         for node in self.nodes().filter(|node| self.boot(*node) > 0) {
-            let copy = self
-                .disk_state(node)
-                .durable_copy(Trace::new(None).expect("without a file"));
             if self.is_lost(node) {
                 replicas.extend(self.lost_disk(node));
                 continue;
             }
-            match self.read_disk(node, &copy) {
+            match self.read_disk(node) {
                 Ok(read) => replicas.extend(read),
                 Err(error) => self.report_failure(node, format!("its disk cannot be read: {error}")),
             }
@@ -49,8 +45,12 @@ impl Cluster {
         })
     }
 
-    fn read_disk(&self, node: u64, copy: &DiskState) -> Result<Vec<DurableReplica>, storage::StorageError> {
+    /// Opens a copy of the durable content of a disk.
+    pub(super) fn open_durable(&self, node: u64) -> Result<storage::Opened, storage::StorageError> {
         let machine = self.machine(node);
+        let copy = machine
+            .disk_state
+            .durable_copy(Trace::new(None).expect("without a file"));
         let env = Env {
             clock: Arc::new(SimClock::new(std::time::Duration::ZERO, 0)),
             network: Arc::new(machine.network.clone()),
@@ -59,8 +59,11 @@ impl Cluster {
             event_loops: 1,
             seed: 0,
         };
-        let identity = self.identity(node);
-        let opened = storage::open(&env, &identity, Arc::new(|_| {}))?;
+        storage::open(&env, &self.identity(node), Arc::new(|_| {}))
+    }
+
+    fn read_disk(&self, node: u64) -> Result<Vec<DurableReplica>, storage::StorageError> {
+        let opened = self.open_durable(node)?;
         let replica = |partition: u32| {
             let recovered = opened.log.recover(PartitionId(partition))?;
             let runs = std::iter::once(&recovered.log.base).chain(&recovered.log.term_runs);
@@ -73,7 +76,7 @@ impl Cluster {
                 ..DurableReplica::default()
             })
         };
-        (0..identity.logs()).map(replica).collect()
+        (0..self.identity(node).logs()).map(replica).collect()
     }
 
     /// The identity that a node expects on its disk.

@@ -91,17 +91,25 @@ impl Cluster {
     #[must_use]
     pub fn can_reach_members(&self, node: u64) -> bool {
         let members = self.register(|register| register.members().clone());
-        let known = self.status(node).map_or_else(Vec::new, |status| status.nodes);
-        let told = self.config(node).voters;
-        let knows = |peer: &u64| {
-            let at = self.peer_address(*peer).to_string();
-            let is_there = |known: &NodeInfo| known.node.0 == *peer && known.peer_address == at;
-            // A member with a new disk knows of no removal.
-            self.is_alive(*peer)
-                && !self.is_lost(*peer)
-                && (known.iter().any(is_there) || told.get(&NodeId(*peer)) == Some(&at))
-        };
+        // A member with a new disk knows of no removal.
+        let knows = |peer: &u64| self.is_alive(*peer) && !self.is_lost(*peer) && self.knows_address(node, *peer);
         members.contains(&node) || members.iter().any(knows)
+    }
+
+    /// Whether a running node has only old addresses of the other members. If it moved now, it would need `--join`.
+    #[must_use]
+    pub fn has_only_old_addresses(&self, node: u64) -> bool {
+        let others: Vec<_> = self.healthy().filter(|other| *other != node).collect();
+        self.handle(node).is_some()
+            && !others.is_empty()
+            && !others.iter().any(|other| self.knows_address(node, *other))
+    }
+
+    fn knows_address(&self, node: u64, peer: u64) -> bool {
+        let (peer, at) = (NodeId(peer), self.peer_address(peer).to_string());
+        let known = self.status(node).map_or_else(Vec::new, |status| status.nodes);
+        let is_there = |known: &NodeInfo| known.node == peer && known.peer_address == at;
+        known.iter().any(is_there) || self.config(node).voters.get(&peer) == Some(&at)
     }
 
     /// Starts nodes, and waits until they are full members. If that takes long, lost members are the reason: a new node

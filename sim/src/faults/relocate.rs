@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Inject;
 use super::schedule::OfMembers;
+use crate::cluster::Register;
 use crate::nemesis::{Injector, ms};
 use crate::world::true_sleep;
 
@@ -30,6 +31,10 @@ impl Inject for Move {
         let _lock = injector.members_lock.lock().await;
         let begun = injector.begin_change(|register| register.relocate(self.choice)).await;
         let Some(node) = begun else { return };
+        if injector.cluster.has_only_old_addresses(node) {
+            injector.cluster.register(Register::done);
+            return injector.cluster.skip_fault();
+        }
         injector.cluster.stop(node).await;
         injector.cluster.relocate(node);
         true_sleep(MOVE).await;
