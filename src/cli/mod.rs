@@ -196,7 +196,7 @@ If a majority of the nodes can be started again, do that instead: then nothing i
   kapu lock nightly-backup --ttl 30s --wait 1m -- ./backup.sh
 
 The command gets KAPU_RESOURCE, KAPU_OWNER, KAPU_FENCING_TOKEN and KAPU_SLOT as variables. With
-several locks, all except KAPU_OWNER are lists in the order of the names, with spaces.
+several locks, all except KAPU_OWNER are lists in the order as typed, with spaces.
 If a lock is lost, the command receives SIGTERM immediately, and SIGKILL after --grace.
 Exits with the code of the command, with 75 if the lock was not acquired in time, with 76 if
 it was lost, and with 130 or 143 after Ctrl-C or SIGTERM during the wait.")]
