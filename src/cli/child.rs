@@ -233,7 +233,11 @@ impl Child {
 
     /// Sends a signal that `kapu` received to the command.
     pub fn forward(&mut self, stop: Stop) {
-        self.groups.search();
+        match stop {
+            // It may only ask for a reload.
+            Stop::Hangup => self.groups.search(),
+            Stop::Interrupt | Stop::Terminate => self.groups.search_all(),
+        }
         self.groups.own.signal(stop.signal());
     }
 

@@ -22,6 +22,8 @@ use crate::clock::{Clock as _, SUSPEND_CHECK, SystemClock};
 const LEASE_SENT_EVERY_MIN: Duration = Duration::from_millis(10);
 /// The maximum interval.
 const LEASE_SENT_EVERY_MAX: Duration = SUSPEND_CHECK;
+/// A command that ends within this time after a signal was ended by it, also if --grace is shorter.
+const SIGNAL_EFFECT_MIN: Duration = Duration::from_secs(5);
 
 /// The command that runs under a lock.
 #[derive(Debug, clap::Args)]
@@ -154,7 +156,7 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
                 return Err(Failure::new(Exit::TimeOver, "the command was stopped after the time of --at-most"));
             }
             stop = signals.next() => {
-                signal_until = SystemClock.now().saturating_add(grace);
+                signal_until = SystemClock.now().saturating_add(grace.max(SIGNAL_EFFECT_MIN));
                 child.forward(stop);
             }
             change = child.next() => match change {

@@ -56,7 +56,11 @@ async fn work_in_another_group_ends_after_a_signal_has_ended_its_shell() {
     let cluster = Cluster::start(1).await;
     let directory = tempfile::tempdir().expect("a temporary directory");
     let work = "sh -c 'trap \"\" TERM; echo $$ >> \"$0\"; exec sleep 600' \"$0\"";
-    for (name, wrapper, grace) in [("waits", "timeout 600", "100ms"), ("killed", "", "1h")] {
+    for (name, wrapper, grace) in [
+        ("waits", "timeout 600", "100ms"),
+        ("session", "setsid -w", "100ms"),
+        ("killed", "", "1h"),
+    ] {
         let file = directory.path().join(name);
         let script = format!("trap 'exit 3' TERM; echo $$ >> \"$0\"; {wrapper} {work} & wait");
         let mut command = cluster.at(&["lock", name, "--grace", grace, "--", "sh", "-c", &script]);

@@ -75,6 +75,11 @@ impl Groups {
         self.search_for(|pid| getsid(Some(for_nix(pid))) == getsid(None));
     }
 
+    /// The same with groups in other sessions. Call this only when the command is about to end.
+    pub fn search_all(&mut self) {
+        self.search_for(|_| true);
+    }
+
     fn search_for(&mut self, counts: impl Fn(Pid) -> bool) {
         self.descendants.retain(|group| !group.has_ended());
         let mut parents = processes();
@@ -95,7 +100,7 @@ impl Groups {
 
     /// Sends a signal to all groups, also to those in other sessions that still have their parents.
     pub fn signal(&mut self, signal: Signal) {
-        self.search_for(|_| true);
+        self.search_all();
         self.all().for_each(|group| group.signal(signal));
     }
 
