@@ -7,9 +7,10 @@ use crate::admin::{AdminReply, AdminRequest, Admission, BackupCursor, BackupStep
 use crate::config::{NodeConfig, is_local};
 use crate::error::{AdminError, PartitionError};
 use crate::limits::TOLERANT_VOTERS_MIN;
-use crate::map::{ClusterMap, MapCommand, MapNode, MapOutcome, MapRefusal};
+use crate::map::{ClusterMap, Health, MapCommand, MapNode, MapOutcome, MapRefusal};
 use crate::network::Roster as _;
 use crate::node::NodeHandle;
+use crate::node::directory::Directory;
 use crate::partition::{self, AdminRefusal, Event};
 use crate::types::{NodeId, PartitionId, list_nodes};
 use crate::wire::{decode_map_command, encode_map_command};
@@ -79,14 +80,14 @@ impl NodeHandle {
         let map = self.read_map().await?;
         // An operator may want fewer nodes than replicas, but not a cluster that the next failure stops.
         let needed = map.replication.min(TOLERANT_VOTERS_MIN);
-        check_live_nodes(&map, node, needed, |other| self.is_live(other))?;
+        check_live_nodes(&map, node, needed, &self.0.directory)?;
         self.command(MapCommand::Remove { id: node }).await
     }
 
     async fn drain(&self, node: NodeId) -> Result<AdminReply, AdminError> {
         let _alone = self.0.emptying.lock().await;
         let map = self.read_map().await?;
-        check_live_nodes(&map, node, map.replication, |other| self.is_live(other))?;
+        check_live_nodes(&map, node, map.replication, &self.0.directory)?;
         self.command(MapCommand::Drain { id: node }).await?;
         Ok(AdminReply::Begun)
     }
@@ -192,23 +193,22 @@ impl NodeHandle {
 
 /// Refuses to drain or remove a live `node` if `needed` other nodes exist, but fewer of them reply. The map cannot
 /// check this.
-fn check_live_nodes(
-    map: &ClusterMap,
-    node: NodeId,
-    needed: usize,
-    is_live: impl Fn(NodeId) -> bool,
-) -> Result<(), AdminError> {
+fn check_live_nodes(map: &ClusterMap, node: NodeId, needed: usize, directory: &Directory) -> Result<(), AdminError> {
+    let is_live = |id: &NodeId| directory.health(*id) == Health::Live;
     let others = map.nodes.keys().filter(|id| **id != node && map.takes_replicas(**id));
-    let (live, dead): (Vec<NodeId>, Vec<_>) = others.partition(|id| is_live(**id));
+    let (live, dead): (Vec<NodeId>, Vec<_>) = others.partition(|id| is_live(id));
     let needs_dead = live.len() < needed && live.len() + dead.len() >= needed;
-    if needs_dead && map.takes_replicas(node) && is_live(node) {
-        return Err(AdminError::Refused(format!(
-            "the replicas of node {node} need {needed} other nodes that reply, but there is no reply from node {}. \
-             Start the missing nodes, or remove them first",
-            list_nodes(&dead)
-        )));
+    if !(needs_dead && map.takes_replicas(node) && is_live(&node)) {
+        return Ok(());
     }
-    Ok(())
+    if let Some(new) = dead.iter().find(|id| directory.is_new(**id)) {
+        return Err(AdminError::NotNow(format!("node {new} has not sent a heartbeat yet")));
+    }
+    Err(AdminError::Refused(format!(
+        "the replicas of node {node} need {needed} other nodes that reply, but there is no reply from node {}. \
+         Start the missing nodes, or remove them first",
+        list_nodes(&dead)
+    )))
 }
 
 /// Why a node on another machine cannot be added: it, or the clients that it refers to this node, could not connect to
@@ -254,19 +254,36 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::config::ELECTION_TICKS;
+
+    /// Checks the removal of `node`, when the members have been known for `ticks`.
+    fn check(nodes: u64, node: u64, silent: &[u64], ticks: u32) -> Result<(), AdminError> {
+        let map = ClusterMap {
+            nodes: (1..=nodes).map(|id| (NodeId(id), MapNode::default())).collect(),
+            ..ClusterMap::default()
+        };
+        let directory = Directory::new(&NodeConfig::newcomer(NodeId(1), "a:1"));
+        directory.set_map(&map);
+        (0..ticks).for_each(|_| directory.tick());
+        for id in (1..=nodes).filter(|id| !silent.contains(id)) {
+            directory.record(NodeId(id), &[], false);
+        }
+        check_live_nodes(&map, NodeId(node), 3, &directory)
+    }
 
     /// Symptom: one of four nodes was dead, and the operator removed a live one. The next failure stopped all locks.
     #[test]
     fn dead_nodes_are_no_room_for_replicas() {
-        let has_room = |nodes: u64, node, dead: &[u64]| {
-            let map = ClusterMap {
-                nodes: (1..=nodes).map(|id| (NodeId(id), MapNode::default())).collect(),
-                ..ClusterMap::default()
-            };
-            check_live_nodes(&map, NodeId(node), 3, |id| !dead.contains(&id.0)).is_ok()
-        };
-        assert!(!has_room(4, 1, &[4]));
-        assert!(has_room(4, 4, &[4]) && has_room(5, 1, &[4]) && has_room(3, 1, &[]));
+        let check = |nodes, node, dead| check(nodes, node, dead, 2 * ELECTION_TICKS);
+        assert!(matches!(check(4, 1, &[4]), Err(AdminError::Refused(_))));
+        assert!(check(4, 4, &[4]).is_ok() && check(5, 1, &[4]).is_ok() && check(3, 1, &[]).is_ok());
+    }
+
+    /// Symptom: `kapu node list` showed a new node as up to date, but a removal was refused because that node did not
+    /// reply. Cause: it had got its entries before its first heartbeat was due.
+    #[test]
+    fn a_removal_waits_for_the_first_heartbeat_of_a_new_node() {
+        assert!(check(4, 1, &[4], 1).is_err_and(|error| error.is_retryable()));
     }
 
     #[test]

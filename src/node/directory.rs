@@ -40,6 +40,8 @@ struct Member {
     silent_ticks: u32,
     /// Its heartbeats do not count before this tick, because one of its event loops has reported a hung disk.
     hangs_until: u64,
+    /// Before this tick, its first heartbeat may still be on its way.
+    new_until: u64,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -70,16 +72,14 @@ impl Directory {
 
     /// Follows the members of `map`. A new one is silent until its first heartbeat.
     pub fn set_map(&self, map: &ClusterMap) {
+        let mut state = self.lock();
         let new = Member {
-            silent_ticks: u32::try_from(2 * self.election_ticks).unwrap_or_default(),
+            silent_ticks: u32::try_from(self.silence_ticks()).unwrap_or_default(),
             hangs_until: 0,
+            new_until: state.tick + self.silence_ticks(),
         };
-        let members = &mut self.lock().members;
-        *members = map
-            .nodes
-            .keys()
-            .map(|node| (*node, members.get(node).copied().unwrap_or(new)))
-            .collect();
+        let member = |node: &NodeId| (*node, state.members.get(node).copied().unwrap_or(new));
+        state.members = map.nodes.keys().map(member).collect();
     }
 
     pub fn tick(&self) {
@@ -152,10 +152,22 @@ impl Directory {
 
     pub fn health(&self, node: NodeId) -> Health {
         match self.lock().members.get(&node).map(|member| member.silent_ticks) {
-            Some(ticks) if u64::from(ticks) < 2 * self.election_ticks => Health::Live,
+            Some(ticks) if u64::from(ticks) < self.silence_ticks() => Health::Live,
             Some(ticks) if self.tick * ticks >= self.replace_after => Health::Lost,
             _ => Health::Silent,
         }
+    }
+
+    /// Whether this node has known a member for such a short time that its silence says nothing.
+    pub fn is_new(&self, node: NodeId) -> bool {
+        let state = self.lock();
+        let member = state.members.get(&node);
+        member.is_some_and(|member| state.tick < member.new_until)
+    }
+
+    /// A node is silent after this number of ticks without a heartbeat.
+    const fn silence_ticks(&self) -> u64 {
+        2 * self.election_ticks
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
