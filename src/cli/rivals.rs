@@ -155,8 +155,8 @@ async fn other_addresses(addresses: Vec<String>, own: &str) -> Vec<String> {
     others
 }
 
-/// Looks for rivals until another node has joined this one, and there is none. Call this when the node listens, so that
-/// two nodes that start together cannot both miss the other.
+/// Looks for rivals until the pause is over, another node has joined this one, and each rival has become a member. Call
+/// this when the node listens, so that two nodes that start together cannot both miss the other.
 ///
 /// # Errors
 /// If a rival is found at the start or during the pause. A later rival is only reported, because clients may hold
@@ -178,6 +178,8 @@ pub async fn watch(
     while Some(node.map().cluster) != node.cluster() {
         SystemClock.sleep(MAP_CHECK_EVERY).await;
     }
+    // A rival that does not reply may return.
+    let mut seen = BTreeSet::new();
     for round in 0_u64.. {
         let (replies, own) = (client.administrator().status().await, node.status());
         let (map, mut warning) = (node.map(), None);
@@ -207,12 +209,13 @@ pub async fn watch(
                 return Err(Failure::new(Exit::NeedsOperator, why));
             }
             tracing::error!("{why}");
+            seen.insert(address.clone());
             warning = Some(format!(
                 "{rival} runs at {address}, and may grant the same locks; see the log"
             ));
         }
         warnings.set(Topic::Rival, warning.as_deref());
-        if !is_alone && warning.is_none() {
+        if !is_alone && own.pause_seconds() == 0 && seen.iter().all(|address| is_member(address)) {
             break;
         }
         SystemClock.sleep(CHECK_EVERY).await;

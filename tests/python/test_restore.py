@@ -73,10 +73,12 @@ def test_of_two_recovered_nodes_the_second_ends(tmp_path):
         assert "may grant the same locks" in kapu("status", "--check", "--endpoints", first.address, code=1)
         second.start()
         assert second.process.wait(TIMEOUT) == 78
-        # The search goes on after a node has joined.
+        # The search goes on after a node has joined, also if the old node is down for a while.
         cluster.start_newcomer(join=first.address).logs("is a full member")
-        before = first.log.read_text().count("a node of another cluster")
-        poll(lambda: first.log.read_text().count("a node of another cluster") > before)
+        old.kill()
+        poll(lambda: "\nkapu_security_warning 0" in first.get("/metrics").text)
+        old.start()
+        poll(lambda: "\nkapu_security_warning 1" in first.get("/metrics").text)
 
 
 def test_a_rehearsal_has_another_name(tmp_path):
