@@ -235,10 +235,15 @@ impl Child {
     pub fn forward(&mut self, stop: Stop) {
         match stop {
             // It may only ask for a reload.
-            Stop::Hangup => self.groups.search(),
+            Stop::Hangup => self.groups.note_all(),
             Stop::Interrupt | Stop::Terminate => self.groups.search_all(),
         }
         self.groups.own.signal(stop.signal());
+    }
+
+    /// Records that a forwarded signal has ended the command: the work that it had then must end, too.
+    pub fn ended_by_forwarded(&mut self) {
+        self.groups.include_noted();
     }
 
     /// Sends `stop` to all processes of the command, waits until they have ended, and kills them after `grace`.

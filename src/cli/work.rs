@@ -167,6 +167,9 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
                     child.share_interrupt(exit);
                     // A signal may have ended only a shell, and not the work below it.
                     let was_signalled = signals.is_stopping || SystemClock.now() < signal_until;
+                    if SystemClock.now() < signal_until {
+                        child.ended_by_forwarded();
+                    }
                     if (was_signalled || is_by_signal(exit)) && guards.is_held() {
                         end(&mut child, grace).await;
                     }

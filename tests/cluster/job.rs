@@ -59,14 +59,15 @@ async fn work_in_another_group_ends_after_a_signal_has_ended_its_shell() {
     for (name, wrapper, grace) in [
         ("waits", "timeout 600", "100ms"),
         ("session", "setsid -w", "100ms"),
+        ("hangup", "setsid -w", "100ms"),
         ("killed", "", "1h"),
     ] {
         let file = directory.path().join(name);
-        let script = format!("trap 'exit 3' TERM; echo $$ >> \"$0\"; {wrapper} {work} & wait");
+        let script = format!("trap 'exit 3' TERM HUP; echo $$ >> \"$0\"; {wrapper} {work} & wait");
         let mut command = cluster.at(&["lock", name, "--grace", grace, "--", "sh", "-c", &script]);
         let mut lock = Process::start(command.arg(&file));
         let pids = pids(&file, 2).await;
-        lock.signal(Signal::TERM);
+        lock.signal(if name == "hangup" { Signal::HUP } else { Signal::TERM });
         all_end(&pids[..1]).await;
         match name {
             "killed" => lock.kill(),

@@ -56,13 +56,18 @@ pub struct Groups {
     /// The group of the command.
     pub own: Group,
     descendants: Vec<Group>,
+    /// All groups at the last signal that the command may survive, also those in other sessions.
+    noted: Vec<Group>,
 }
 
 impl Groups {
     /// Only the group of the command, until the first search.
     pub const fn new(own: Group) -> Self {
-        let descendants = Vec::new();
-        Self { own, descendants }
+        Self {
+            own,
+            descendants: Vec::new(),
+            noted: Vec::new(),
+        }
     }
 
     fn all(&self) -> impl Iterator<Item = Group> {
@@ -78,6 +83,21 @@ impl Groups {
     /// The same with groups in other sessions. Call this only when the command is about to end.
     pub fn search_all(&mut self) {
         self.search_for(|_| true);
+    }
+
+    /// Notes the groups in other sessions. They count only after [`Groups::include_noted`].
+    pub fn note_all(&mut self) {
+        self.search();
+        let mut all = self.clone();
+        all.search_all();
+        self.noted = all.descendants;
+    }
+
+    /// Adds the noted groups, because the signal has ended the command.
+    pub fn include_noted(&mut self) {
+        for group in std::mem::take(&mut self.noted) {
+            self.descendants.extend((!self.contains(group)).then_some(group));
+        }
     }
 
     fn search_for(&mut self, counts: impl Fn(Pid) -> bool) {
