@@ -74,7 +74,7 @@ pub const MOVES_MAX: usize = 256;
 /// The number of partitions whose placements share a row.
 pub const PLACEMENTS_PER_ROW: usize = 64;
 /// The maximum number of sleeping replicas that an event loop wakes between two node heartbeats because a peer has
-/// failed or returned. Others wait, unless they get a request.
+/// failed or returned. As many wake because the disk hangs. Others wait, unless they get a request.
 pub const WAKES_MAX: usize = 128;
 /// The number of failed attempts to contact an excluded founder (`--found-without`) before the others continue without
 /// it. They take at least two seconds.
@@ -180,7 +180,9 @@ pub const SNAPSHOTS_RECEIVED_MAX: usize = 4;
 /// The number of ticks after which missing rows are requested again.
 pub const SNAPSHOT_ASK_AGAIN_TICKS: u32 = 10;
 /// The number of ticks without rows after which a transfer is replaced by another offer.
-pub const SNAPSHOT_SILENT_TICKS_MAX: u32 = 30;
+pub const SNAPSHOT_REPLACE_TICKS: u32 = 30;
+/// The number of ticks without rows after which a transfer ends, so that another partition can have its place.
+pub const SNAPSHOT_ABANDON_TICKS: u32 = 500;
 /// The number of ticks without requests after which an open snapshot is closed.
 pub const SNAPSHOT_IDLE_TICKS_MAX: u32 = 100;
 /// The factor by which the limits of the log are greater while a follower receives a snapshot.
@@ -316,6 +318,8 @@ pub const REMOVAL_CHECK_MS_MAX: u64 = 1_000;
 /// The maximum number of earlier incarnations that a node stores, and sends at the start of each connection to a peer.
 /// A peer that was off during more restarts than this accepts any later incarnation with a higher commit counter.
 pub const EARLIER_LIVES_MAX: usize = 1_024;
+/// A recovered node remembers the addresses of at most this number of old nodes that have called it.
+pub const OLD_CLUSTER_ADDRESSES_MAX: usize = 16;
 /// The maximum number of terms that an election skips, at random. So the terms of two histories differ, if a majority
 /// of the disks was replaced by old copies, and a replica detects that its committed entries are not those of the
 /// leader. 2^48 elections are possible.

@@ -110,6 +110,7 @@ fn warning(home: &Home, last: &[(PartitionId, Option<Position>)]) -> String {
     format!(
         "This creates a new cluster from node {node}, in place of the cluster {name:?} ({cluster}).\n\
          - {missing}.\n\
+         - If this node was off before the failure, its data is outdated, and nodes that it does not know may still run.\n\
          - Its last entries, as partition: term/index, are {last}. If the disks of several nodes remain, compare this line on all of them: run this \
          command there, and do not confirm. For each partition, the higher term is newer; if the terms are equal, the higher index. Recover the node \
          that is newest in all partitions. If there is none, each choice loses locks.\n\

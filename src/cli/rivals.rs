@@ -6,10 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};
+use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use tempfile::NamedTempFile;
 use tokio::net::{TcpStream, lookup_host};
 
 use crate::cli::exit::{Exit, Failure};
@@ -26,6 +28,8 @@ use crate::types::{ClusterId, NodeId};
 
 /// The file in the new data directory with the addresses.
 const OLD_NODES: &str = "old-nodes";
+/// Marks a line of that file: a rival was found at this address.
+const FOUND: &str = " found";
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 const MAP_CHECK_EVERY: Duration = Duration::from_millis(10);
 
@@ -45,7 +49,7 @@ impl OldCluster<'_> {
     /// After a first recovery, only the file has the addresses of the lost nodes.
     fn addresses(&self) -> BTreeSet<String> {
         let known = self.nodes.values().filter(|address| !address.is_empty());
-        known.cloned().chain(remembered(self.data_dir)).collect()
+        known.cloned().chain(remembered(self.data_dir).into_keys()).collect()
     }
 
     /// Checks that no rival runs at the addresses of its nodes.
@@ -104,26 +108,35 @@ impl OldCluster<'_> {
     }
 
     /// Stores the addresses for [`watch`].
-    #[expect(clippy::disallowed_methods, reason = "only the command line uses this file")]
     pub fn remember(&self) -> Result<(), Failure> {
         let data_dir = self.data_dir;
-        let lines: String = self.addresses().iter().map(|address| format!("{address}\n")).collect();
+        let addresses = self.addresses().into_iter().map(|address| (address, false)).collect();
         let created = DirBuilder::new().recursive(true).mode(0o700).create(data_dir);
-        created
-            .and_then(|()| fs::write(data_dir.join(OLD_NODES), lines))
-            .map_err(|error| {
-                let advice = "it must belong to the user of the node, who runs this command";
-                Failure::new(
-                    Exit::No,
-                    format_args!("cannot write to {}: {error}; {advice}", data_dir.display()),
-                )
-            })
+        created.and_then(|()| store(data_dir, &addresses)).map_err(|error| {
+            let advice = "it must belong to the user of the node, who runs this command";
+            Failure::new(
+                Exit::No,
+                format_args!("cannot write to {}: {error}; {advice}", data_dir.display()),
+            )
+        })
     }
 }
 
-fn remembered(data_dir: &Path) -> Vec<String> {
+/// For each address, whether a rival was found there. One that does not reply any more may return.
+type Addresses = BTreeMap<String, bool>;
+
+fn remembered(data_dir: &Path) -> Addresses {
     let text = fs::read_to_string(data_dir.join(OLD_NODES)).unwrap_or_default();
-    text.split_whitespace().map(str::to_owned).collect()
+    let read = |line: &str| Some((line.split_whitespace().next()?.to_owned(), line.ends_with(FOUND)));
+    text.lines().filter_map(read).collect()
+}
+
+fn store(data_dir: &Path, addresses: &Addresses) -> io::Result<()> {
+    let line = |(address, found): (&String, &bool)| format!("{address}{}\n", if *found { FOUND } else { "" });
+    let mut file = NamedTempFile::new_in(data_dir)?;
+    file.write_all(String::from_iter(addresses.iter().map(line)).as_bytes())?;
+    file.as_file().sync_all()?;
+    Ok(file.persist(data_dir.join(OLD_NODES)).map(drop)?)
 }
 
 /// A node with other certificates does not say its name, so it counts as a rival.
@@ -167,38 +180,35 @@ pub async fn watch(
     credentials: Credentials,
     warnings: &Warnings,
 ) -> Result<(), Failure> {
-    let file = data_dir.join(OLD_NODES);
+    let (file, mut known) = (data_dir.join(OLD_NODES), remembered(data_dir));
     // With --access and without TLS, this node would refuse its own request.
-    let addresses = other_addresses(remembered(data_dir), &node.config().client_address).await;
+    let addresses = other_addresses(known.keys().cloned().collect(), &node.config().client_address).await;
     if addresses.is_empty() {
         return Ok(());
     }
-    let client = Client::connect_with(addresses, credentials).await?;
+    let client = Client::connect_with(addresses.clone(), credentials).await?;
     // A recovered node starts with the map of the old cluster.
     while Some(node.map().cluster) != node.cluster() {
         SystemClock.sleep(MAP_CHECK_EVERY).await;
     }
-    // A rival that does not reply may return.
-    let mut seen = BTreeSet::new();
+    let mut addresses = BTreeSet::from_iter(addresses);
     for round in 0_u64.. {
-        let (replies, own) = (client.administrator().status().await, node.status());
+        // The disk may be so old that it does not know the nodes that still run.
+        let callers = node.old_cluster_addresses().into_iter();
+        addresses.extend(callers.filter(|address| client.at([address]).is_ok()));
+        let (replies, own) = (client.at(&addresses)?.administrator().status().await, node.status());
         let (map, mut warning) = (node.map(), None);
         let is_alone = map.nodes.len() <= 1;
         let is_member = |address: &str| map.nodes.values().any(|known| known.client_address == address);
-        let others = replies.iter().filter(|(address, _)| !is_member(address));
-        for (address, reply) in others.filter(|(_, reply)| is_rival(&own.cluster, reply)) {
-            let (rival, may_grant) = match reply {
-                Ok(found) if found.cluster_id == own.cluster_id => continue,
-                Ok(found) if found.replicas().any(|replica| replica.leader.is_some()) => {
-                    ("another cluster with its name", true)
-                }
-                // One old node that has booted again must not stop the new cluster.
-                Ok(found) => (
-                    "a node of another cluster with its name",
-                    !own.predecessors.contains(&found.cluster_id),
-                ),
-                Err(_) => ("a node of an unknown cluster, which refuses this one,", true),
+        for (address, reply) in replies.iter().filter(|(address, _)| !is_member(address)) {
+            let Some((rival, may_grant)) = rival_of(&own, reply) else {
+                continue;
             };
+            if known.insert(address.clone(), true) != Some(true)
+                && let Err(error) = store(data_dir, &known)
+            {
+                tracing::warn!("cannot write {}: {error}", file.display());
+            }
             let why = format!(
                 "this node was restored or recovered, but {rival} runs at {address}, and both may grant the same locks. Keep only one of them, and \
                  add all other machines to it with empty data directories and --join. Only if no client can ever reach both, delete the file {} \
@@ -209,13 +219,12 @@ pub async fn watch(
                 return Err(Failure::new(Exit::NeedsOperator, why));
             }
             tracing::error!("{why}");
-            seen.insert(address.clone());
             warning = Some(format!(
                 "{rival} runs at {address}, and may grant the same locks; see the log"
             ));
         }
         warnings.set(Topic::Rival, warning.as_deref());
-        if !is_alone && own.pause_seconds() == 0 && seen.iter().all(|address| is_member(address)) {
+        if !is_alone && own.pause_seconds() == 0 && known.iter().all(|(address, found)| !found || is_member(address)) {
             break;
         }
         SystemClock.sleep(CHECK_EVERY).await;
@@ -225,9 +234,37 @@ pub async fn watch(
     Ok(())
 }
 
+/// What kind of rival has sent `reply`, and whether it may grant locks now.
+fn rival_of(own: &NodeStatus, reply: &Result<NodeStatus, CallError>) -> Option<(&'static str, bool)> {
+    if !is_rival(&own.cluster, reply) {
+        return None;
+    }
+    Some(match reply {
+        Ok(found) if found.cluster_id == own.cluster_id => return None,
+        Ok(found) if found.replicas().any(|replica| replica.leader.is_some()) => {
+            ("another cluster with its name", true)
+        }
+        // One old node that has booted again must not stop the new cluster.
+        Ok(found) => (
+            "a node of another cluster with its name",
+            !own.predecessors.contains(&found.cluster_id),
+        ),
+        Err(_) => ("a node of an unknown cluster, which refuses this one,", true),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Symptom: the node was restarted while its rival was down, and then stopped looking for it.
+    #[test]
+    fn the_file_remembers_where_a_rival_was_found() {
+        let directory = tempfile::tempdir().unwrap();
+        let addresses = Addresses::from([("a:1".to_owned(), false), ("b:1".to_owned(), true)]);
+        store(directory.path(), &addresses).unwrap();
+        assert_eq!(remembered(directory.path()), addresses);
+    }
 
     /// Symptom: two remaining nodes of one cluster were recovered, and both new clusters granted the same locks. The
     /// same happened when the majority of the old nodes came back.

@@ -28,9 +28,9 @@ const TOLERANCE_DIVISOR: u64 = 16;
 pub enum Health {
     /// They arrive.
     Live,
-    /// They do not arrive. The node keeps its replicas, and gets no more.
+    /// They are missing, or say that the node is impaired. The node keeps its replicas, and gets no more.
     Silent,
-    /// They have not arrived for so long that its replicas are replaced.
+    /// It has been silent for so long that its replicas are replaced.
     Lost,
 }
 

@@ -6,7 +6,7 @@
 //! While one incarnation of a peer is connected, later ones are refused: two processes would be running on copies of
 //! one disk. Messages may be reordered or duplicated; Raft handles both.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -42,6 +42,8 @@ struct State {
     peers: BTreeMap<NodeId, Peer>,
     /// The latest refusal of each sender, to log each one once.
     refusals: BTreeMap<NodeId, Refusal>,
+    /// The client addresses of senders in a cluster that this one was recovered from.
+    old_cluster_addresses: BTreeSet<String>,
 }
 
 /// The state of a peer.
@@ -97,6 +99,7 @@ impl Inbound {
         let state = State {
             peers: met.into_iter().map(known).collect(),
             refusals: BTreeMap::new(),
+            old_cluster_addresses: BTreeSet::new(),
         };
         Self {
             own,
@@ -119,6 +122,12 @@ impl Inbound {
     #[must_use]
     pub fn life(&self, peer: NodeId) -> Option<PeerLife> {
         self.lock().peers.get(&peer)?.durable
+    }
+
+    /// The client addresses of the senders that were refused because their cluster was recovered as this one.
+    #[must_use]
+    pub fn old_cluster_addresses(&self) -> Vec<String> {
+        self.lock().old_cluster_addresses.iter().cloned().collect()
     }
 
     fn is_silent(&self, peer: NodeId) -> bool {
@@ -198,6 +207,10 @@ impl Inbound {
             Ok(Relation::Founder) => return Ok(Acceptance::Founder),
             Ok(Relation::Member) => {}
             Err(RefusalReason::OtherCluster) if self.roster.succeeds(header.cluster_id) => {
+                let known = &mut self.lock().old_cluster_addresses;
+                if known.len() < limits::OLD_CLUSTER_ADDRESSES_MAX {
+                    known.insert(header.node.client_address.clone());
+                }
                 return Err(RefusalReason::Recovered);
             }
             Err(RefusalReason::Founded { .. }) => {

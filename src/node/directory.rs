@@ -20,6 +20,7 @@ use crate::types::{NodeId, PartitionId, Term};
 const LOAD_PERIODS: u64 = 8;
 
 pub struct Directory {
+    own: NodeId,
     state: Mutex<State>,
     new_leaders: watch::Sender<()>,
     election_ticks: u64,
@@ -38,8 +39,10 @@ struct State {
 struct Member {
     /// The ticks since its last heartbeat that counts.
     silent_ticks: u32,
-    /// Its heartbeats do not count before this tick, because one of its event loops has reported a hung disk.
-    hangs_until: u64,
+    /// Its heartbeats do not count before this tick, because one of its event loops has said that it is impaired.
+    impaired_until: u64,
+    /// The tick of its last heartbeat of any kind, or at which it became known.
+    heard_at: u64,
     /// Before this tick, its first heartbeat may still be on its way.
     new_until: u64,
 }
@@ -62,6 +65,7 @@ impl Directory {
             members: BTreeMap::new(),
         };
         Self {
+            own: config.node_id,
             state: state.into(),
             new_leaders: watch::Sender::new(()),
             election_ticks: config.election_ticks.into(),
@@ -75,7 +79,8 @@ impl Directory {
         let mut state = self.lock();
         let new = Member {
             silent_ticks: u32::try_from(self.silence_ticks()).unwrap_or_default(),
-            hangs_until: 0,
+            impaired_until: 0,
+            heard_at: state.tick,
             new_until: state.tick + self.silence_ticks(),
         };
         let member = |node: &NodeId| (*node, state.members.get(node).copied().unwrap_or(new));
@@ -97,13 +102,16 @@ impl Directory {
     }
 
     /// Records a heartbeat, which may be one of this node.
-    pub fn record(&self, leader: NodeId, led: &[Leadership], disk_hangs: bool) {
+    pub fn record(&self, from: NodeId, led: &[Leadership], is_impaired: bool) {
         let mut state = self.lock();
         let (tick, mut has_news) = (state.tick, false);
-        match state.members.get_mut(&leader) {
-            Some(member) if disk_hangs => member.hangs_until = tick + self.election_ticks,
-            Some(member) if tick >= member.hangs_until => member.silent_ticks = 0,
-            _ => {}
+        if let Some(member) = state.members.get_mut(&from) {
+            member.heard_at = tick;
+            if is_impaired {
+                member.impaired_until = tick + self.election_ticks;
+            } else if tick >= member.impaired_until {
+                member.silent_ticks = 0;
+            }
         }
         for &said in led {
             let claim = state.claims.get_mut(said.partition.0 as usize);
@@ -115,7 +123,7 @@ impl Directory {
             } else {
                 has_news = true;
             }
-            (claim.leader, claim.said, claim.until) = (leader, said, tick + self.election_ticks);
+            (claim.leader, claim.said, claim.until) = (from, said, tick + self.election_ticks);
         }
         self.new_leaders.send_if_modified(|()| has_news);
     }
@@ -156,6 +164,21 @@ impl Directory {
             Some(ticks) if self.tick * ticks >= self.replace_after => Health::Lost,
             _ => Health::Silent,
         }
+    }
+
+    /// Whether heartbeats of `node` arrive. What they say does not matter, or two nodes could keep each other impaired.
+    /// True for a node that is not a member yet.
+    pub fn hears(&self, node: NodeId) -> bool {
+        let state = self.lock();
+        let member = state.members.get(&node);
+        member.is_none_or(|member| state.tick < member.heard_at + self.silence_ticks())
+    }
+
+    /// Whether an event loop of this node has recently reported a hung disk.
+    pub fn own_disk_hangs(&self) -> bool {
+        let state = self.lock();
+        let member = state.members.get(&self.own);
+        member.is_some_and(|member| state.tick < member.impaired_until)
     }
 
     /// Whether this node has known a member for such a short time that its silence says nothing.
@@ -214,7 +237,10 @@ mod tests {
                 directory.record(node, &[], disk_hangs);
             }
             assert_eq!(directory.health(node), health);
+            assert!(directory.hears(node));
         }
+        (0..2 * ELECTION_TICKS).for_each(|_| directory.tick());
+        assert!(!directory.hears(node));
     }
 
     #[test]

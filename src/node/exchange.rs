@@ -38,7 +38,8 @@ impl Exchange {
 
     pub fn tick(&self) {
         self.directory.tick();
-        self.loops.iter().for_each(LoopSender::tick);
+        let disk_hangs = self.directory.own_disk_hangs();
+        self.loops.iter().for_each(|event_loop| event_loop.tick(disk_hangs));
     }
 
     /// Passes a new map on. Only partitions with a new placement wake.
@@ -61,7 +62,7 @@ impl MessageSink for Exchange {
     fn deliver(&self, partition: PartitionId, message: Message) {
         if let Body::NodeHeartbeat(heartbeat) = &message.body {
             self.directory
-                .record(message.from, &heartbeat.led, heartbeat.disk_hangs);
+                .record(message.from, &heartbeat.led, heartbeat.is_impaired);
             self.loops
                 .iter()
                 .for_each(|event_loop| event_loop.deliver(message.from, heartbeat));
@@ -87,7 +88,7 @@ impl Outbound for Exchange {
         self.directory.record(self.own, &led, disk_hangs);
         let message = |to| {
             let heartbeat = NodeHeartbeat {
-                disk_hangs,
+                is_impaired: disk_hangs || !self.directory.hears(to),
                 led: Arc::clone(&led),
                 followed: followed.remove(&to).unwrap_or_default(),
             };

@@ -18,8 +18,8 @@ use crate::types::{FeatureLevel, NodeId};
 
 /// The interval between two checks of the map.
 const PAUSE: Duration = Duration::from_millis(200);
-/// A new leader plans when all nodes are live, or after this number of checks: it may have been cut off.
-const CHECKS_BEFORE_MOVES: usize = 6;
+/// A new leader plans when all nodes are live, or after this number of election timeouts: it may have been cut off.
+const TIMEOUTS_BEFORE_MOVES: u32 = 4;
 
 /// Updates the map while this node leads the system partition, until `stop` is dropped.
 pub fn run(node: NodeHandle, mut stop: watch::Receiver<bool>) -> BoxFuture<'static, ()> {
@@ -33,16 +33,21 @@ pub fn run(node: NodeHandle, mut stop: watch::Receiver<bool>) -> BoxFuture<'stat
 }
 
 async fn keep(node: &NodeHandle) {
-    let own = node.0.config.node_id;
+    let config = &node.0.config;
+    let (own, patience) = (
+        config.node_id,
+        config.tick * config.election_ticks * TIMEOUTS_BEFORE_MOVES,
+    );
     let system = node.0.partitions.last().expect("every node has the system partition");
     let mut leader = system.leader.clone();
     while leader.wait_for(|leader| *leader == Some(own)).await.is_ok() {
         let mut lost = BTreeSet::new();
         for checks in (0..).take_while(|_| *leader.borrow() == Some(own)) {
-            if let Err(error) = check(node, checks < CHECKS_BEFORE_MOVES).await {
+            let is_new_leader = PAUSE.saturating_mul(checks) < patience;
+            if let Err(error) = check(node, is_new_leader).await {
                 tracing::debug!(%error, "cannot change the cluster map; will retry");
             }
-            if checks >= CHECKS_BEFORE_MOVES {
+            if !is_new_leader {
                 report_lost(node, &mut lost);
             }
             node.0.clock.sleep(PAUSE).await;

@@ -16,7 +16,7 @@ impl NodeHandle {
         self.0.metrics.clone()
     }
 
-    /// Whether a member sends heartbeats, and its disk works.
+    /// Whether a member sends and receives heartbeats, and its disk works.
     #[must_use]
     pub fn is_live(&self, member: NodeId) -> bool {
         self.0.directory.health(member) == Health::Live

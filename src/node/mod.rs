@@ -206,7 +206,10 @@ pub enum NodeFailure {
     #[error("{0}")]
     Refused(String),
     /// This node was removed from its cluster. This is the normal end of a removal.
-    #[error("this node was removed from its cluster and has stopped; its id is never used again")]
+    #[error(
+        "this node was removed from its cluster and has stopped; its id is never used again. Disable its service before you delete \
+         its data: with --peers and empty disks, removed nodes would found a second cluster"
+    )]
     Removed,
     /// An invariant of a partition does not hold.
     #[error("partition {0} stopped because an invariant does not hold; see the log for details")]

@@ -35,8 +35,8 @@ pub enum RecoverError {
     NoCluster,
     /// The node is not a voter.
     #[error(
-        "node {0} is not a voter of partition {1}, so it may lack all locks and fencing tokens of that partition. Recover a node that has all partitions. If \
-         there is none, give --first-token N, where N is greater than every token that was granted"
+        "node {0} is not a voter of partition {1}, so it may lack all locks and fencing tokens of that partition. Recover a node that has all partitions \
+         and has run until the failure. If there is none, give --first-token N, where N is greater than every token that was granted"
     )]
     NoVoter(NodeId, PartitionId),
     /// The state of a partition shows that the start for the missing partitions is too low.

@@ -37,6 +37,12 @@ impl NodeHandle {
         self.0.inbound.address(peer)
     }
 
+    /// The client addresses of nodes that have called this one from a cluster that it was recovered from.
+    #[must_use]
+    pub fn old_cluster_addresses(&self) -> Vec<String> {
+        self.0.inbound.old_cluster_addresses()
+    }
+
     /// The leader of a partition, if this node knows one. It needs no replica for that.
     #[must_use]
     pub fn leader(&self, partition: PartitionId) -> Option<NodeId> {
@@ -119,6 +125,9 @@ impl NodeHandle {
         let Inner { config, gate, .. } = &*self.0;
         let silent = gate.frames().unconfirmed();
         match gate.waits_for() {
+            none if none.is_empty() && self.0.directory.own_disk_hangs() => {
+                "its disk does not complete writes".to_owned()
+            }
             none if none.is_empty() && !silent.is_empty() => {
                 format!("it {}", describe_unconfirmed(&silent, &config.peer_address))
             }

@@ -25,6 +25,8 @@ pub enum Event {
         /// Whether a peer has failed or returned.
         checks_peers: bool,
     },
+    /// Another partition has found that the disk hangs, while this one sleeps as a leader.
+    DiskHangs,
     /// The part of this node's heartbeat that is about this partition.
     NodeHeartbeat(NodeId, Leadership),
     /// A message from a peer's replica.

@@ -105,7 +105,7 @@ impl EventLoop {
     fn dispatch(&mut self, letter: Letter) {
         match letter {
             Letter::Event(slot, event) => self.push(slot, event),
-            Letter::Tick => self.tick(),
+            Letter::Tick { disk_hangs } => self.tick(disk_hangs),
             Letter::Heartbeat(from, heartbeat) => {
                 for (slot, event) in self.sleepers.receive(from, &heartbeat) {
                     self.push(slot, event);
@@ -115,7 +115,7 @@ impl EventLoop {
     }
 
     /// Lets the partitions without work sleep, and passes a tick to the others.
-    fn tick(&mut self) {
+    fn tick(&mut self, disk_hangs: bool) {
         for slot in std::mem::take(&mut self.awake) {
             let Some(actor) = &mut self.actors[slot] else { continue };
             if let Some(sleep) = actor.try_sleep() {
@@ -126,7 +126,7 @@ impl EventLoop {
                 self.push(slot, Event::Tick);
             }
         }
-        let (events, heartbeats) = self.sleepers.tick(self.shared.clock.now_with_suspend());
+        let (events, heartbeats) = self.sleepers.tick(self.shared.clock.now_with_suspend(), disk_hangs);
         events.into_iter().for_each(|(slot, event)| self.push(slot, event));
         if let Some(heartbeats) = heartbeats {
             self.shared.outbound.send_heartbeats(heartbeats);

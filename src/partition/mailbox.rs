@@ -49,7 +49,10 @@ pub enum Letter {
     /// An event for the partition at this position of the loop.
     Event(usize, Event),
     /// A tick of the clock, for all partitions of the loop.
-    Tick,
+    Tick {
+        /// Whether any loop of the node has found that the disk hangs.
+        disk_hangs: bool,
+    },
     /// A heartbeat of another node, for all partitions of the loop.
     Heartbeat(NodeId, Arc<NodeHeartbeat>),
 }
@@ -147,10 +150,10 @@ impl LoopSender {
     }
 
     /// Sends a tick, unless one is already waiting.
-    pub fn tick(&self) {
+    pub fn tick(&self, disk_hangs: bool) {
         if !self.waiting.tick.swap(true, Ordering::Relaxed) {
             // An error means that the loop has ended.
-            let _ = self.letters.send(Letter::Tick);
+            let _ = self.letters.send(Letter::Tick { disk_hangs });
         }
     }
 }
@@ -307,7 +310,7 @@ impl Inbox {
         let taken = self.letters.recv_many(letters, count).await;
         for letter in letters.iter() {
             match letter {
-                Letter::Tick => self.waiting.tick.store(false, Ordering::Relaxed),
+                Letter::Tick { .. } => self.waiting.tick.store(false, Ordering::Relaxed),
                 Letter::Event(slot, Event::Message(_)) => {
                     self.counters[*slot].messages.fetch_sub(1, Ordering::Relaxed);
                 }
@@ -445,7 +448,7 @@ mod tests {
     #[test]
     fn ticks_that_wait_are_one_tick() {
         let mut queues = Queues::new(5, 2);
-        (0..10).for_each(|_| queues.ticks[1].tick());
+        (0..10).for_each(|_| queues.ticks[1].tick(false));
         assert_eq!(queues.inboxes.iter_mut().map(drain).collect::<Vec<_>>(), [0, 1]);
     }
 }

@@ -48,7 +48,7 @@ pub struct Sleep {
 
 /// The node heartbeats of one event loop.
 pub struct Heartbeats {
-    /// As in [`NodeHeartbeat`].
+    /// Whether any replica of the loop has found that the disk hangs.
     pub disk_hangs: bool,
     /// For all nodes.
     pub led: Arc<[Leadership]>,
@@ -170,7 +170,7 @@ impl Sleepers {
     }
 
     /// Handles a tick at the monotonic time `now`. Returns events for replicas, and the heartbeats if they are due.
-    pub fn tick(&mut self, now: Duration) -> (Vec<(usize, Event)>, Option<Heartbeats>) {
+    pub fn tick(&mut self, now: Duration, disk_hangs: bool) -> (Vec<(usize, Event)>, Option<Heartbeats>) {
         self.tick += 1;
         let mut events = Vec::new();
         if now >= self.first_alarm {
@@ -191,6 +191,9 @@ impl Sleepers {
             return (events, None);
         }
         self.check_peers(&mut events);
+        if disk_hangs {
+            self.wake_leaders(&mut events);
+        }
         (events, Some(self.heartbeats()))
     }
 
@@ -221,6 +224,17 @@ impl Sleepers {
             events.push((slot, Event::Wake { checks_peers: true }));
             self.next_check = slot + 1;
         }
+    }
+
+    /// Makes sleeping leaders write, so that they notice the hung disk, and step down before a request fails.
+    fn wake_leaders(&self, events: &mut Vec<(usize, Event)>) {
+        let replicas = self.replicas.iter().enumerate();
+        let leaders = replicas.filter(|(_, replica)| replica.asleep_until.is_some() && replica.summary.serves);
+        events.extend(
+            leaders
+                .take(limits::WAKES_MAX)
+                .map(|(slot, _)| (slot, Event::DiskHangs)),
+        );
     }
 
     fn heartbeats(&self) -> Heartbeats {

@@ -207,7 +207,7 @@ impl Snapshots {
         let Some(incoming) = self.incoming.as_mut().filter(|incoming| incoming.at == at) else {
             return;
         };
-        incoming.after = after;
+        (incoming.after, incoming.silent_ticks) = (after, 0);
         incoming.stage = finished.map_or(Stage::Requesting { requested: false }, Stage::Whole);
         self.request_rows();
     }
@@ -319,7 +319,7 @@ impl Snapshots {
         self.incoming.is_some() || self.outgoing.open.is_some()
     }
 
-    /// Handles a tick: requests missing rows again, and closes a snapshot that is not used.
+    /// Handles a tick: requests missing rows again, and ends what has been idle for too long.
     pub fn tick(&mut self) {
         self.outgoing.idle_ticks = self.outgoing.idle_ticks.saturating_add(1);
         if self.outgoing.idle_ticks >= limits::SNAPSHOT_IDLE_TICKS_MAX {
@@ -328,6 +328,10 @@ impl Snapshots {
         let Some(incoming) = &mut self.incoming else { return };
         incoming.requests_this_tick = 0;
         incoming.silent_ticks = incoming.silent_ticks.saturating_add(1);
+        if incoming.is_stuck() && incoming.silent_ticks >= limits::SNAPSHOT_ABANDON_TICKS {
+            self.incoming = None;
+            return self.steps.push(Step::Abandon);
+        }
         let again = incoming.silent_ticks.is_multiple_of(limits::SNAPSHOT_ASK_AGAIN_TICKS);
         if matches!(incoming.stage, Stage::Requesting { requested } if !requested || again) {
             self.request_rows();
@@ -338,7 +342,7 @@ impl Snapshots {
 impl Incoming {
     /// Whether the transfer has stalled: no rows have arrived for a long time.
     const fn is_stuck(&self) -> bool {
-        matches!(self.stage, Stage::Requesting { .. }) && self.silent_ticks >= limits::SNAPSHOT_SILENT_TICKS_MAX
+        matches!(self.stage, Stage::Requesting { .. }) && self.silent_ticks >= limits::SNAPSHOT_REPLACE_TICKS
     }
 }
 

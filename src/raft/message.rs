@@ -201,8 +201,9 @@ pub enum Body {
 /// The heartbeats of many partitions, and the replies to such heartbeats.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeHeartbeat {
-    /// Whether the sender cannot store entries. It then counts as down for placements.
-    pub disk_hangs: bool,
+    /// Whether the sender cannot store entries, or gets no heartbeats of the receiver. It then counts as down for
+    /// placements.
+    pub is_impaired: bool,
     /// The partitions that the sender leads, also those of which the receiver has no replica.
     pub led: Arc<[Leadership]>,
     /// The partitions in which the sender follows the receiver, with their terms.

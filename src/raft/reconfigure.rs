@@ -257,7 +257,7 @@ impl Raft {
 
     /// Appends an empty entry if the last proof is too old. A majority will store it soon, or the next check names the
     /// members that did not.
-    fn renew_proof(&mut self) {
+    pub(super) fn renew_proof(&mut self) {
         let (term, age_ticks_max) = (self.term(), 2 * self.election_timeout.ticks());
         let is_valid = self.is_proof_valid();
         if let Some((leader, log)) = self.leader_and_log()

@@ -106,6 +106,16 @@ impl Raft {
         self.check(&before);
     }
 
+    /// Lets a leader that has slept write an entry: the sleep has expired its last proof that the disks work. If only
+    /// its own disk does not store the entry, it steps down.
+    pub fn probe_disks(&mut self) {
+        let before = self.state_before();
+        if !self.is_handing_over() {
+            self.renew_proof();
+        }
+        self.check(&before);
+    }
+
     /// Whether a write has been in progress for the longest election timeout.
     #[must_use]
     pub const fn disk_hangs(&self) -> bool {

@@ -13,7 +13,7 @@ pub fn bytes_max(heartbeat: &NodeHeartbeat) -> usize {
 }
 
 pub fn encode(out: &mut Vec<u8>, heartbeat: &NodeHeartbeat) {
-    append(out, &[(3, Value::Varint(heartbeat.disk_hangs.into()))]);
+    append(out, &[(3, Value::Varint(heartbeat.is_impaired.into()))]);
     nested(out, 1, |out| {
         for &Leadership {
             partition,
@@ -59,7 +59,7 @@ pub fn decode(mut fields: Fields<'_>) -> Result<NodeHeartbeat, DecodeError> {
         match field.number {
             1 => heartbeat.led = decode_list(field, led)?.into(),
             2 => heartbeat.followed = decode_list(field, |partition, [term]| (partition, Term(term)))?,
-            3 => heartbeat.disk_hangs = field.bool()?,
+            3 => heartbeat.is_impaired = field.bool()?,
             _ => {}
         }
     }

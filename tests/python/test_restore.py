@@ -1,6 +1,7 @@
 """The mistakes of an operator with backups. tests/cluster/backup.rs has the normal case."""
 
 import json
+import re
 import shutil
 
 from nodes import LONG_MS, TIMEOUT, Cluster, Node, kapu, poll
@@ -79,6 +80,28 @@ def test_of_two_recovered_nodes_the_second_ends(tmp_path):
         poll(lambda: "\nkapu_security_warning 0" in first.get("/metrics").text)
         old.start()
         poll(lambda: "\nkapu_security_warning 1" in first.get("/metrics").text)
+
+
+def test_a_recovered_node_ends_if_nodes_run_that_it_never_knew(tmp_path):
+    """Symptom: the disk of a founder that had died long ago was recovered beside the cluster. Both granted the same lock."""
+    flags = ["--replace-after", "5s"]
+    with Cluster(tmp_path, flags, flags, flags) as cluster:
+        first, second, outdated = cluster.nodes
+        poll(lambda: all("\nkapu_feature_level 2" in node.get("/metrics").text for node in cluster.nodes))
+        outdated.process.terminate()
+        outdated.process.wait(TIMEOUT)
+        outdated.kill()
+        newcomers = [cluster.start_newcomer(*flags, join=first.address) for _ in range(3)]
+        poll(lambda: all(node.is_ready() for node in newcomers))
+        listing = ["node", "list", "--endpoints", first.address]
+        poll(lambda: re.search(r"^3 +\S+ +- +\d+ +0 +0 ", kapu(*listing), re.MULTILINE))  # no replicas, no moves
+        poll(lambda: "\nkapu_degraded_partitions 0" in first.get("/metrics").text)
+        poll(lambda: "\nkapu_moving_partitions 0" in first.get("/metrics").text)
+        first.kill()
+        second.kill()
+        kapu("recover", "--yes", "--pause=1h", "--data-dir", tmp_path / str(outdated.number))
+        outdated.start()
+        assert outdated.process.wait(TIMEOUT) == 78
 
 
 def test_a_rehearsal_has_another_name(tmp_path):

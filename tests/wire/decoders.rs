@@ -452,7 +452,7 @@ fn frame() -> Bytes {
         Body::Removed { at: position },
         Body::NodeHeartbeat(
             NodeHeartbeat {
-                disk_hangs: true,
+                is_impaired: true,
                 led: [Leadership::default(); 2].into(),
                 followed: vec![(PartitionId(1), Term(2))],
             }

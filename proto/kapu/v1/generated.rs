@@ -3519,8 +3519,9 @@ pub struct NodeHeartbeat {
     /// Two numbers for each partition in which the sender follows the receiver: partition and term.
     #[prost(uint64, repeated, tag = "2")]
     pub followed: ::prost::alloc::vec::Vec<u64>,
+    /// Whether the disk of the sender hangs, or the sender gets no heartbeats of the receiver.
     #[prost(bool, tag = "3")]
-    pub disk_hangs: bool,
+    pub is_impaired: bool,
 }
 /// Generated client implementations.
 pub mod raft_service_client {

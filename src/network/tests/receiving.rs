@@ -200,6 +200,7 @@ fn a_frame_that_is_not_for_this_node_is_refused() {
     assert_eq!(other, RefusalReason::OtherCluster);
     let earlier = refusal(&inbound, |header| header.cluster_id = PREDECESSOR);
     assert_eq!(earlier, RefusalReason::Recovered);
+    assert_eq!(inbound.old_cluster_addresses(), ["client-2:2070"]);
     let misled = refusal(&inbound, |header| header.to = NodeId(3));
     assert_eq!(misled, RefusalReason::OtherNode(NodeId(3)));
     let twin = refusal(&inbound, |header| header.from = NodeId(1));

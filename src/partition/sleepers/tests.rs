@@ -41,7 +41,7 @@ fn asleep(count: usize, silent_ticks: Option<u32>) -> Sleepers {
 fn woken(mut sleepers: Sleepers, heartbeat: &NodeHeartbeat) -> Vec<Vec<usize>> {
     let tick = |_| {
         sleepers.receive(PEER, heartbeat);
-        let slots = sleepers.tick(Duration::ZERO).0.into_iter().map(|(slot, _)| slot);
+        let slots = sleepers.tick(Duration::ZERO, false).0.into_iter().map(|(slot, _)| slot);
         Vec::from_iter(slots.filter(|slot| sleepers.wake(*slot).is_some()))
     };
     (0..20).map(tick).filter(|slots| !slots.is_empty()).collect()
@@ -50,7 +50,7 @@ fn woken(mut sleepers: Sleepers, heartbeat: &NodeHeartbeat) -> Vec<Vec<usize>> {
 #[test]
 fn a_heartbeat_counts_only_for_the_partitions_and_terms_in_it() {
     let heartbeat = NodeHeartbeat {
-        disk_hangs: false,
+        is_impaired: false,
         led: [led(0, 5), led(1, 4), led(77, 5)].into(),
         followed: vec![(PartitionId(2), Term(5)), (PartitionId(3), Term(4))],
     };
@@ -70,7 +70,7 @@ fn a_node_that_returns_does_not_wake_all_replicas_at_once() {
 fn requests_between_the_ticks_do_not_hide_the_silence_of_a_leader() {
     let mut sleepers = asleep(1, Some(3));
     for expected in 4..10 {
-        sleepers.tick(Duration::ZERO);
+        sleepers.tick(Duration::ZERO, false);
         let contacts: Vec<_> = sleepers.wake(0).unwrap().collect();
         assert_eq!(contacts[0].silent_ticks, Some(expected));
         sleepers.sleep(
@@ -81,4 +81,13 @@ fn requests_between_the_ticks_do_not_hide_the_silence_of_a_leader() {
             },
         );
     }
+}
+
+/// Symptom: a node with a hung disk led its idle partitions for minutes, and the first request to each of them failed.
+#[test]
+fn a_hung_disk_wakes_the_leaders() {
+    let mut sleepers = asleep(3, None);
+    sleepers.replicas[2].summary.serves = true;
+    let events = (0..5).flat_map(|_| sleepers.tick(Duration::ZERO, true).0);
+    assert!(matches!(Vec::from_iter(events)[..], [(2, Event::DiskHangs)]));
 }

@@ -158,7 +158,7 @@ fn a_transfer_that_moves_is_not_given_up_for_a_newer_offer() {
     let mut snapshots = receiving();
     snapshots.offered(NodeId(2), at(20));
     assert!(snapshots.steps.is_empty());
-    (0..limits::SNAPSHOT_SILENT_TICKS_MAX).for_each(|_| snapshots.tick());
+    (0..limits::SNAPSHOT_REPLACE_TICKS).for_each(|_| snapshots.tick());
     snapshots.offered(NodeId(2), at(20));
     assert!(matches!(snapshots.steps.pop(), Some(Step::Receive(position)) if position == at(20)));
     snapshots.staged(at(10), Bytes::from_static(b"z"), None);
@@ -216,4 +216,14 @@ fn the_last_rows_bring_the_machine_and_it_is_kept_until_it_is_installed() {
     );
     assert!(!snapshots.is_installing());
     assert!(requested(&mut snapshots).is_empty(), "it is whole");
+}
+
+/// Symptom: after the sender of four snapshots had died, the receiver took no other snapshot until its restart.
+#[test]
+fn a_transfer_without_a_sender_ends() {
+    let mut snapshots = receiving();
+    (1..limits::SNAPSHOT_ABANDON_TICKS).for_each(|_| snapshots.tick());
+    assert!(snapshots.is_active());
+    snapshots.tick();
+    assert!(!snapshots.is_active() && matches!(snapshots.steps.pop(), Some(Step::Abandon)));
 }

@@ -106,7 +106,7 @@ fn node_heartbeat() -> impl Strategy<Value = NodeHeartbeat> {
     });
     let followed = prop::collection::vec((partition(), counter().prop_map(Term)), 0..4);
     (prop::collection::vec(led, 0..4).prop_map(Arc::from), followed).prop_map(|(led, followed)| NodeHeartbeat {
-        disk_hangs: followed.is_empty(),
+        is_impaired: followed.is_empty(),
         led,
         followed,
     })
