@@ -1,6 +1,6 @@
 //! What `kapu status` and `kapu node list` say about replicas that are in danger.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cli::view::ClusterView;
 use crate::limits::TOLERANT_VOTERS_MIN;
@@ -26,6 +26,24 @@ pub fn needed_nodes(view: &ClusterView) -> Option<String> {
     ))
 }
 
+/// The most urgent warning about where the replicas are. A cluster of one node gets none.
+pub fn about_placement(view: &ClusterView) -> Option<String> {
+    let few_voters = few_voters(view).filter(|_| view.members().count() > 1);
+    few_voters
+        .or_else(|| low_replication(view))
+        .or_else(|| missing_zones(view))
+        .or_else(|| zones(view))
+}
+
+/// Names the nodes without a zone, if others have one.
+fn missing_zones(view: &ClusterView) -> Option<String> {
+    let (without, with): (Vec<_>, Vec<_>) = view.members().partition(|info| info.zone.is_empty());
+    (!without.is_empty() && !with.is_empty()).then(|| {
+        let nodes = list_nodes(without.iter().map(|info| &info.node));
+        format!("node {nodes} has no zone, so it counts as a further zone; restart it with --zone")
+    })
+}
+
 /// Warns if the nodes are in several zones, but the loss of one zone would stop partitions.
 pub fn zones(view: &ClusterView) -> Option<String> {
     let zones: BTreeMap<_, _> = view.members().map(|info| (info.node, &info.zone)).collect();
@@ -48,29 +66,53 @@ pub fn few_voters(view: &ClusterView) -> Option<String> {
         .filter(|(_, replica)| replica.membership.voters().count() < needed)
         .count();
     (count > 0).then(|| format!(
-        "{count} partitions have fewer than {needed} voters now, so the next failure stops them; start the missing nodes, or add new ones"
+        "{count} partitions have fewer than {needed} voters, so the next failure stops them; start the missing nodes, or add new ones"
+    ))
+}
+
+/// Warns if the cluster has enough nodes to survive a failure, but too few replicas.
+fn low_replication(view: &ClusterView) -> Option<String> {
+    let replication = view.statuses().next()?.replication as usize;
+    let is_low = (1..TOLERANT_VOTERS_MIN).contains(&replication) && view.members().count() >= TOLERANT_VOTERS_MIN;
+    is_low.then(|| format!(
+        "the replication is {replication}, so the failure of one node stops partitions; restart the nodes one by one with --replication {TOLERANT_VOTERS_MIN}"
+    ))
+}
+
+/// Names the nodes that reply to this program, but not to the leader of the system partition.
+pub fn unreached_nodes(view: &ClusterView) -> Option<String> {
+    let (leader, system) = view
+        .leaders()
+        .find(|(_, replica)| Some(replica.partition) == view.system())?;
+    let silent = system.followers.iter().filter(|follower| !follower.is_live);
+    let is_up = |node: &NodeId| view.statuses().any(|status| status.node_id == *node);
+    let nodes: Vec<_> = silent.map(|follower| follower.node).filter(is_up).collect();
+    (!nodes.is_empty()).then(|| format!(
+        "node {} runs, but does not reply to node {leader}; check its peer address in `kapu node list`, and the firewalls", list_nodes(&nodes)
     ))
 }
 
 /// Why the other nodes have no memory for the replicas of `node`, if the locks are spread evenly.
 pub fn lacks_memory(view: &ClusterView, node: NodeId) -> Option<String> {
-    let takes_replicas = |id| {
-        view.members()
-            .any(|info| info.node == id && !info.is_draining && !info.is_leaving)
-    };
-    let (own, others): (Vec<_>, Vec<_>) = view
-        .statuses()
-        .filter(|status| takes_replicas(status.node_id))
-        .partition(|status| status.node_id == node);
-    let (count, replication) = (others.len() as u64, u64::from(own.first()?.replication));
-    let smallest = others.into_iter().min_by_key(|status| status.state_bytes_max)?;
+    let takers = view.members().filter(|info| !info.is_draining && !info.is_leaving);
+    let mut zones: BTreeMap<_, _> = takers.map(|info| (info.node, &info.zone)).collect();
+    zones.remove(&node)?;
+    let own = view.statuses().find(|status| status.node_id == node)?;
+    zones.retain(|id, _| view.statuses().any(|status| status.node_id == *id));
+    let (count, replication) = (zones.len() as u64, u64::from(own.replication));
+    let zone_count = BTreeSet::from_iter(zones.values()).len() as u64;
     let bytes: u64 = view.leaders().map(|(_, replica)| replica.state_bytes).sum();
-    let (share, limit) = (bytes * replication / count, smallest.state_bytes_max);
-    (count >= replication && share > limit).then(|| format!(
-        "without node {node}, each node would hold about {share} bytes of locks, but node {} grants no more locks above {limit} bytes. \
-         Add a node first, or raise --state-bytes-max on every node",
-        smallest.node_id
-    ))
+    view.statuses().filter(|_| count >= replication).find_map(|status| {
+        let (other, limit) = (status.node_id, status.state_bytes_max);
+        let zone = zones.get(&other)?;
+        // Each zone has its part of the replicas of every partition, however few nodes it has.
+        let in_zone = zones.values().filter(|known| *known == zone).count() as u64;
+        let share = (bytes * replication / count).max(bytes * (replication / zone_count).min(in_zone) / in_zone);
+        (share > limit).then(|| format!(
+            "without node {node}, node {other} would hold about {share} bytes of locks, but it grants no more locks above {limit} bytes. \
+             Add a node first, or raise --state-bytes-max on every node"
+        ))
+    })
 }
 
 /// The nodes that keep the cluster below the feature level of the others.
@@ -93,7 +135,8 @@ pub fn upgrade(view: &ClusterView) -> Option<String> {
 mod tests {
     use super::*;
     use crate::cli::view::tests::status;
-    use crate::raft::{Membership, Role};
+    use crate::raft::{FollowerStatus, Membership, Role};
+    use crate::types::{Index, PartitionId};
 
     /// Only node 1 replies.
     fn view(role: Role, zones: [&str; 3]) -> ClusterView {
@@ -131,6 +174,58 @@ mod tests {
         assert_eq!([899, 900].map(lacks), [true, false]);
     }
 
+    /// Symptom: after a drain, the other node of the same zone was far above its memory limit.
+    #[test]
+    fn the_last_node_of_a_zone_needs_memory_for_all_partitions() {
+        let lacks = |zones: u64| {
+            let answer = |node| {
+                let mut status = status(node, &[(if node == 1 { Role::Leader } else { Role::Follower }, 1)]);
+                (status.replication, status.state_bytes_max) = (3, 899);
+                status.partitions[0].state_bytes = 900;
+                let info = |id| NodeInfo {
+                    node: NodeId(id),
+                    client_address: format!("h{id}:1"),
+                    zone: (id % zones).to_string(),
+                    ..NodeInfo::default()
+                };
+                status.nodes = (1..=6).map(info).collect();
+                (format!("h{node}:1"), Ok(status))
+            };
+            lacks_memory(&ClusterView::of((1..=6).map(answer).collect()), NodeId(6))
+        };
+        assert_eq!((lacks(1), lacks(6)), (None, None));
+        assert!(lacks(3).unwrap().contains("node 3 would hold about 900 bytes"));
+    }
+
+    /// Symptom: `kapu status --check` passed while a firewall kept all messages from a node.
+    #[test]
+    fn a_node_that_only_clients_reach_is_named() {
+        let mut leader = status(1, &[(Role::Leader, 1)]);
+        let down = |id| FollowerStatus {
+            node: NodeId(id),
+            matched: Index(0),
+            is_live: false,
+        };
+        leader.system = Some(PartitionStatus {
+            partition: PartitionId(1),
+            followers: [down(2), down(3)].into(),
+            ..leader.partitions[0].clone()
+        });
+        let replies = [leader, status(2, &[])].map(|status| (status.client_address.clone(), Ok(status)));
+        let warning = unreached_nodes(&ClusterView::of(replies.into())).unwrap();
+        assert!(warning.starts_with("node 2 runs"), "{warning}");
+    }
+
+    #[test]
+    fn three_nodes_with_one_replica_get_a_warning() {
+        let warns = [1, 3].map(|replication| {
+            let mut status = status(1, &[(Role::Leader, 1)]);
+            status.replication = replication;
+            low_replication(&ClusterView::of(vec![("h1:1".to_owned(), Ok(status))])).is_some()
+        });
+        assert_eq!(warns, [true, false]);
+    }
+
     #[test]
     fn two_voters_get_a_warning() {
         let warns = [2, 3].map(|voters| {
@@ -141,6 +236,13 @@ mod tests {
             few_voters(&ClusterView::of(vec![("h1:1".to_owned(), Ok(status))])).is_some()
         });
         assert_eq!(warns, [true, false]);
+    }
+
+    #[test]
+    fn a_node_without_a_zone_is_named_if_the_others_have_one() {
+        assert_eq!(about_placement(&view(Role::Leader, [""; 3])), None);
+        let warning = about_placement(&view(Role::Leader, ["a", "", "b"])).unwrap();
+        assert!(warning.starts_with("node 2 has no zone"), "{warning}");
     }
 
     #[test]

@@ -52,7 +52,7 @@ has moved for the time of --timeout. After a timeout the removal continues;
         #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
         id: u64,
     },
-    /// Move all replicas away from a node, and wait until it can be stopped without any effect
+    /// Move all replicas away from a node, and wait until it can be stopped
     #[command(after_help = "Example: kapu node drain 4
 
 The node stays a member, and still answers clients. `kapu node keep ID` gives it replicas again. To remove a node, you \
@@ -66,10 +66,13 @@ moved for the time of --timeout. The draining then continues.")]
         id: u64,
     },
     /// Use a drained node again, or cancel a removal that is not complete yet
-    #[command(after_help = "Example:
+    #[command(
+        alias = "undrain",
+        after_help = "Example:
   kapu node keep 2
 
-The node gets its share of the replicas again. Exits with 1 if its removal is complete.")]
+The node gets its share of the replicas again. Exits with 1 if its removal is complete."
+    )]
     Keep {
         /// The id of the node
         #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
@@ -117,7 +120,7 @@ pub async fn run_node(
             let list = NodeList::of(&view);
             output.print(&list)?;
             let about_dead = advice::needed_nodes(&view).or_else(|| list.advice());
-            about_dead.iter().chain(&advice::zones(&view)).for_each(note);
+            about_dead.iter().chain(&advice::about_placement(&view)).for_each(note);
             Ok(Exit::Yes)
         }
         NodeCommand::Remove { id } => remove(client, NodeId(id), &view, timeout).await,
@@ -220,10 +223,15 @@ async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Dura
         brief.await_removal(node).await
     })
     .await?;
-    note(format_args!("all partitions have removed node {node}"));
+    note(format_args!(
+        "all partitions have removed node {node}; disable its service before you delete its data directory"
+    ));
     // A node may have died during the removal.
     let view = look(&client, PROGRESS_EVERY).await.completed(&client).await;
-    advice::few_voters(&view).iter().for_each(note);
+    advice::few_voters(&view)
+        .or_else(|| advice::zones(&view))
+        .iter()
+        .for_each(note);
     Ok(Exit::Yes)
 }
 
@@ -242,6 +250,8 @@ async fn drain(client: &Client, node: NodeId, view: &ClusterView, timeout: Durat
     note(format_args!(
         "node {node} is drained; `kapu node keep {node}` uses it again, and `kapu node remove {node}` removes it"
     ));
+    let view = look(client, PROGRESS_EVERY).await.completed(client).await;
+    advice::zones(&view).iter().for_each(note);
     Ok(Exit::Yes)
 }
 

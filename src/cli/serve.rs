@@ -192,6 +192,8 @@ fn with_stored(mut config: ServeConfig, env: &Env) -> Result<ServeConfig, Failur
     let (given, node) = (config.given, &mut config.node);
     if !given.partitions {
         node.partitions = home.partitions;
+    } else if config.join.is_some() && node.partitions != home.partitions {
+        return Err(join::other_partitions(home.partitions as usize, node.partitions));
     }
     if !given.cluster {
         node.cluster = home.cluster;

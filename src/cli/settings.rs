@@ -69,6 +69,7 @@ pub struct Settings {
     #[arg(long, env = "KAPU_REPLICATION", value_name = "N")]
     pub replication: Option<usize>,
     /// A name for the nodes that may fail together, such as a rack. Each partition is spread over the zones
+    /// [default: the zone that the node had before; all nodes without a zone count as one zone]
     #[arg(long, env = "KAPU_ZONE", value_name = "NAME")]
     pub zone: Option<String>,
     /// How long a node may be down before other nodes take over its replicas; the same on all nodes [default: 5m]
@@ -88,7 +89,7 @@ pub struct Settings {
     pub advertise: Option<String>,
     /// How long a follower waits for its leader before it starts an election; the real time is random, up to twice this
     /// value. Use at least three times the round trip time between the nodes. While disks are slow, nodes wait up to 16
-    /// times as long [default: 400ms]
+    /// times as long. Give all nodes the same value; in a rolling restart, at most double or halve it [default: 400ms]
     #[arg(long, env = "KAPU_ELECTION_TIMEOUT", value_name = "TIME", value_parser = duration::parse, allow_hyphen_values = true)]
     #[serde(deserialize_with = "duration::deserialize_option")]
     pub election_timeout: Option<Duration>,

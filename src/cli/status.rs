@@ -42,10 +42,11 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
     output.print(&page)?;
     let mut warnings = security_warnings(&view);
     warnings.extend(view.statuses().find_map(|status| status.pause_warning()));
+    warnings.extend(advice::unreached_nodes(&view));
     warnings
         .iter()
         .chain(&advice::needed_nodes(&view))
-        .chain(&advice::zones(&view))
+        .chain(&advice::about_placement(&view))
         .chain(&advice::upgrade(&view))
         .for_each(note);
     let is_drained = |row: &NodeRow| {

@@ -50,6 +50,29 @@ async fn a_node_that_is_removed_ends_with_code_0_and_its_id_is_never_used_again(
     assert!(last.contains("node id 2 belonged to a node that was removed"), "{last}");
 }
 
+/// Symptom: an operator restarted a member with more partitions, and it kept the old number without a word.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_does_not_join_again_with_another_number_of_partitions() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.kill(NodeId(1));
+    let line = [
+        "serve",
+        "--join",
+        &free_address(),
+        "--peer-listen",
+        &free_address(),
+        "--partitions",
+        "64",
+        "--data-dir",
+    ];
+    let output = run(cluster.at(&line).arg(cluster.data_dir(NodeId(1)))).await;
+    assert!(
+        stderr(&output).contains("has 4 partitions, not 64"),
+        "{}",
+        stderr(&output)
+    );
+}
+
 /// Symptom: the cluster kept a dead member, and refused the corrected start on an empty data directory.
 /// Cause: the cluster admitted the node before the node had tried its addresses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -218,13 +218,7 @@ async fn check_cluster(client: &Client, config: &ServeConfig) -> Result<(), Fail
         .max()
         .unwrap_or_default();
     if config.given.partitions && partitions != config.node.partitions as usize {
-        return Err(Failure::new(
-            Exit::Usage,
-            format_args!(
-                "the cluster has {partitions} partitions, not {}; leave out --partitions when a node joins",
-                config.node.partitions
-            ),
-        ));
+        return Err(other_partitions(partitions, config.node.partitions));
     }
     let nodes: Vec<_> = statuses().flat_map(|status| &status.nodes).collect();
     check_reachable(&config.node.peer_address, nodes.iter().map(|node| &node.peer_address))?;
@@ -234,6 +228,16 @@ async fn check_cluster(client: &Client, config: &ServeConfig) -> Result<(), Fail
         );
     }
     Ok(())
+}
+
+/// The failure if `--partitions` differs from the number of the cluster.
+pub fn other_partitions(partitions: usize, given: u32) -> Failure {
+    Failure::new(
+        Exit::Usage,
+        format_args!(
+            "the cluster has {partitions} partitions, not {given}; leave out --partitions when a node joins. Only `kapu restore --partitions` changes the number"
+        ),
+    )
 }
 
 /// Checks that this node can listen on its addresses. Otherwise the cluster would admit a node that cannot start, and

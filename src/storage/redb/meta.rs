@@ -479,7 +479,7 @@ fn describe(identity: &Identity) -> [(&'static str, String, &'static str); 3] {
         (
             "partitions",
             text(identity.partitions),
-            "the number of partitions is fixed when a cluster is created",
+            "the number of partitions is fixed when a cluster is created; only `kapu restore --partitions` changes it",
         ),
     ]
 }
