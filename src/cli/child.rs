@@ -241,6 +241,11 @@ impl Child {
         self.groups.own.signal(stop.signal());
     }
 
+    /// Records that the command has survived the signals that were forwarded so far.
+    pub fn survived_forwarded(&mut self) {
+        self.groups.forget_noted();
+    }
+
     /// Records that a forwarded signal has ended the command: the work that it had then must end, too.
     pub fn ended_by_forwarded(&mut self) {
         self.groups.include_noted();

@@ -156,6 +156,9 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
                 return Err(Failure::new(Exit::TimeOver, "the command was stopped after the time of --at-most"));
             }
             stop = signals.next() => {
+                if SystemClock.now() >= signal_until {
+                    child.survived_forwarded();
+                }
                 signal_until = SystemClock.now().saturating_add(grace.max(SIGNAL_EFFECT_MIN));
                 child.forward(stop);
             }

@@ -56,7 +56,7 @@ pub struct Groups {
     /// The group of the command.
     pub own: Group,
     descendants: Vec<Group>,
-    /// All groups at the last signal that the command may survive, also those in other sessions.
+    /// All groups at the recent signals that the command may survive, also those in other sessions.
     noted: Vec<Group>,
 }
 
@@ -90,7 +90,13 @@ impl Groups {
         self.search();
         let mut all = self.clone();
         all.search_all();
+        all.include_noted();
         self.noted = all.descendants;
+    }
+
+    /// Forgets the noted groups, because the command has survived the signal.
+    pub fn forget_noted(&mut self) {
+        self.noted.clear();
     }
 
     /// Adds the noted groups, because the signal has ended the command.
@@ -102,6 +108,7 @@ impl Groups {
 
     fn search_for(&mut self, counts: impl Fn(Pid) -> bool) {
         self.descendants.retain(|group| !group.has_ended());
+        self.noted.retain(|group| !group.has_ended());
         let mut parents = processes();
         parents.retain(|pid| Group::of(*pid).is_some_and(|group| self.contains(group)));
         let mut seen = BTreeSet::from_iter(parents.iter().map(|pid| pid.as_raw_pid()));
