@@ -108,6 +108,9 @@ impl Directory {
         if let Some(member) = state.members.get_mut(&from) {
             member.heard_at = tick;
             if is_impaired {
+                if from == self.own && tick >= member.impaired_until {
+                    tracing::warn!("the disk does not complete writes; other nodes take over, if they can");
+                }
                 member.impaired_until = tick + self.election_ticks;
             } else if tick >= member.impaired_until {
                 member.silent_ticks = 0;

@@ -20,6 +20,8 @@ use crate::types::{FeatureLevel, NodeId};
 const PAUSE: Duration = Duration::from_millis(200);
 /// A new leader plans when all nodes are live, or after this number of election timeouts: it may have been cut off.
 const TIMEOUTS_BEFORE_MOVES: u32 = 4;
+/// It waits at least this long, because peers try to connect again only once a second.
+const PATIENCE_MIN: Duration = Duration::from_millis(1_200);
 
 /// Updates the map while this node leads the system partition, until `stop` is dropped.
 pub fn run(node: NodeHandle, mut stop: watch::Receiver<bool>) -> BoxFuture<'static, ()> {
@@ -43,7 +45,7 @@ async fn keep(node: &NodeHandle) {
     while leader.wait_for(|leader| *leader == Some(own)).await.is_ok() {
         let mut lost = BTreeSet::new();
         for checks in (0..).take_while(|_| *leader.borrow() == Some(own)) {
-            let is_new_leader = PAUSE.saturating_mul(checks) < patience;
+            let is_new_leader = PAUSE.saturating_mul(checks) < patience.max(PATIENCE_MIN);
             if let Err(error) = check(node, is_new_leader).await {
                 tracing::debug!(%error, "cannot change the cluster map; will retry");
             }
