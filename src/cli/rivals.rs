@@ -156,47 +156,62 @@ async fn accepts_connections(address: &str) -> bool {
     }
 }
 
-/// The addresses that do not lead to `own`.
-async fn other_addresses(addresses: Vec<String>, own: &str) -> Vec<String> {
+/// Requests the status at the valid addresses that do not lead to `own`. With --access and without TLS, this node would
+/// refuse its own request.
+async fn ask_others(
+    client: &Client,
+    addresses: BTreeSet<String>,
+    own: &str,
+) -> Vec<(String, Result<NodeStatus, CallError>)> {
     let resolve = async |address: &str| BTreeSet::from_iter(lookup_host(address).await.into_iter().flatten());
     let mut others = Vec::new();
     for address in addresses.into_iter().filter(|address| address != own) {
-        if resolve(&address).await.is_disjoint(&resolve(own).await) {
+        if client.at([&address]).is_ok() && resolve(&address).await.is_disjoint(&resolve(own).await) {
             others.push(address);
         }
     }
-    others
+    match client.at(others) {
+        Ok(client) => client.administrator().status().await,
+        Err(_) => Vec::new(),
+    }
 }
 
-/// Looks for rivals until the pause is over, another node has joined this one, and each rival has become a member. Call
+/// Looks for rivals after a restore or a recovery, and whenever nodes of the old cluster have called this one. Call
 /// this when the node listens, so that two nodes that start together cannot both miss the other.
 ///
-/// # Errors
-/// If a rival is found at the start or during the pause. A later rival is only reported, because clients may hold
-/// locks here.
-pub async fn watch(
-    node: NodeHandle,
+/// Returns if a rival is found at the start or during the pause. A later rival is only reported, because clients may
+/// hold locks here.
+pub async fn watch(node: NodeHandle, data_dir: &Path, credentials: Credentials, warnings: &Warnings) -> Failure {
+    let mut is_start = true;
+    loop {
+        let is_needed = data_dir.join(OLD_NODES).exists() || !node.old_cluster_addresses().is_empty();
+        if is_needed && let Err(failure) = search(&node, data_dir, credentials.clone(), warnings, is_start).await {
+            return failure;
+        }
+        is_start = false;
+        SystemClock.sleep(CHECK_EVERY).await;
+    }
+}
+
+/// Looks for rivals until the pause is over, another node has joined this one, and each rival has become a member.
+async fn search(
+    node: &NodeHandle,
     data_dir: &Path,
     credentials: Credentials,
     warnings: &Warnings,
+    is_start: bool,
 ) -> Result<(), Failure> {
     let (file, mut known) = (data_dir.join(OLD_NODES), remembered(data_dir));
-    // With --access and without TLS, this node would refuse its own request.
-    let addresses = other_addresses(known.keys().cloned().collect(), &node.config().client_address).await;
-    if addresses.is_empty() {
-        return Ok(());
-    }
-    let client = Client::connect_with(addresses.clone(), credentials).await?;
+    let own_address = &node.config().client_address;
+    let client = Client::connect_with([own_address], credentials).await?;
     // A recovered node starts with the map of the old cluster.
     while Some(node.map().cluster) != node.cluster() {
         SystemClock.sleep(MAP_CHECK_EVERY).await;
     }
-    let mut addresses = BTreeSet::from_iter(addresses);
     for round in 0_u64.. {
         // The disk may be so old that it does not know the nodes that still run.
-        let callers = node.old_cluster_addresses().into_iter();
-        addresses.extend(callers.filter(|address| client.at([address]).is_ok()));
-        let (replies, own) = (client.at(&addresses)?.administrator().status().await, node.status());
+        let addresses = BTreeSet::from_iter(known.keys().cloned().chain(node.old_cluster_addresses()));
+        let (replies, own) = (ask_others(&client, addresses, own_address).await, node.status());
         let (map, mut warning) = (node.map(), None);
         let is_alone = map.nodes.len() <= 1;
         let is_member = |address: &str| map.nodes.values().any(|known| known.client_address == address);
@@ -215,7 +230,7 @@ pub async fn watch(
                  and start this node again",
                 file.display()
             );
-            if may_grant && is_alone && (round == 0 || own.pause_seconds() > 0) {
+            if may_grant && is_alone && (is_start && round == 0 || own.pause_seconds() > 0) {
                 return Err(Failure::new(Exit::NeedsOperator, why));
             }
             tracing::error!("{why}");
@@ -229,7 +244,7 @@ pub async fn watch(
         }
         SystemClock.sleep(CHECK_EVERY).await;
     }
-    // If the file stays, the next start deletes it.
+    // If the file stays, the next search deletes it.
     drop(fs::remove_file(file));
     Ok(())
 }

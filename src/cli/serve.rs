@@ -141,7 +141,7 @@ async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> 
     let result = tokio::select! {
         biased;
         failure = node.failed() => ended(failure),
-        Err(failure) = rivals => Err(failure),
+        failure = rivals => Err(failure),
         never = join::settle(&node, &config, &credentials) => match never {},
         _ = signals.next() => Ok(Exit::Yes),
         () = parent_gone => Ok(Exit::Yes),

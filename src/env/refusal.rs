@@ -132,8 +132,8 @@ impl fmt::Display for Refusal {
             RefusalReason::Recovered => write!(
                 f,
                 "the cluster of node {sender} was recovered on node {by} as cluster {cluster}, and node {sender} still runs: both clusters may grant \
-                 the same locks. Stop one of the two clusters. If that of node {sender} still has leaders, it has the newer data; keep \
-                 all data directories until you are sure"
+                 the same locks. Keep the cluster that your clients have used last, and stop the other one. Delete no data directory \
+                 until you are sure"
             ),
         }
     }

@@ -4,7 +4,7 @@ import json
 import re
 import shutil
 
-from nodes import LONG_MS, TIMEOUT, Cluster, Node, kapu, poll
+from nodes import LONG_MS, TIMEOUT, Cluster, Node, free_address, kapu, poll
 
 
 def back_up_and_lose_the_disk(cluster):
@@ -102,6 +102,41 @@ def test_a_recovered_node_ends_if_nodes_run_that_it_never_knew(tmp_path):
         kapu("recover", "--yes", "--pause=1h", "--data-dir", tmp_path / str(outdated.number))
         outdated.start()
         assert outdated.process.wait(TIMEOUT) == 78
+
+
+def test_a_recovered_node_that_knows_no_other_node_still_ends(tmp_path):
+    """Symptom: a copy from the time when the cluster had one node was recovered, and never looked for a second cluster."""
+    with Cluster(tmp_path, ["--peer-listen", free_address()]) as cluster:
+        [first] = cluster.nodes
+        poll(lambda: "\nkapu_feature_level 2" in first.get("/metrics").text)
+        first.kill()
+        shutil.copytree(tmp_path / "1", tmp_path / "copy")
+        first.start()
+        for _ in range(2):
+            cluster.start_newcomer(join=first.address).logs("is a full member")
+        poll(lambda: "\nkapu_degraded_partitions 0" in first.get("/metrics").text)
+        poll(lambda: "\nkapu_moving_partitions 0" in first.get("/metrics").text)
+        first.kill()
+        shutil.rmtree(tmp_path / "1")
+        (tmp_path / "copy").rename(tmp_path / "1")
+        kapu("recover", "--yes", "--pause=1h", "--data-dir", tmp_path / "1")
+        first.start()
+        assert first.process.wait(TIMEOUT) == 78
+
+
+def test_an_old_cluster_that_returns_after_the_search_is_reported(tmp_path):
+    """Symptom: the old machines booted after the recovered cluster had grown, and `kapu status --check` passed."""
+    with Cluster(tmp_path, [], [], []) as cluster:
+        first, *old = cluster.nodes
+        poll(lambda: all("\nkapu_feature_level 2" in node.get("/metrics").text for node in cluster.nodes))
+        cluster.kill()
+        kapu("recover", "--yes", "--pause=1ms", "--data-dir", tmp_path / "1")
+        first.start()
+        cluster.start_newcomer(join=first.address).logs("is a full member")
+        poll(lambda: not (tmp_path / "1/old-nodes").exists())
+        for node in old:
+            node.start()
+        poll(lambda: "\nkapu_security_warning 1" in first.get("/metrics").text)
 
 
 def test_a_rehearsal_has_another_name(tmp_path):
