@@ -92,6 +92,23 @@ fn a_large_group_commit_soon_has_room_behind_many_small_ones() {
     }
 }
 
+/// Symptom: a leader stood still for seconds and lost its connections, while a follower caught up from far behind.
+/// Cause: each read loaded all moved entries, and then returned the first ones.
+#[test]
+fn a_read_of_moved_entries_stops_at_its_limit() {
+    let disk = DiskState::default();
+    let env = env_with_threads(disk.boot(None));
+    let opened = storage::open_with(&env, &identity(2), no_failure(), small_options()).unwrap();
+    for index in 1..=400 {
+        commit(&*opened.log, 0, None, vec![entry(1, index, &"x".repeat(30_000))]);
+    }
+    let before = disk.bytes_read();
+    let entries = opened.log.read(PartitionId(0), Index(1), Index(400), 100_000).unwrap();
+    assert_eq!(Vec::from_iter(entries.iter().map(|entry| entry.index.0)), [1, 2, 3]);
+    let read = disk.bytes_read() - before;
+    assert!(read < 2 << 20, "{read} bytes were read for 100,000");
+}
+
 #[test]
 fn an_idle_partition_pins_nothing_and_loses_nothing() {
     let directory = tempfile::tempdir().unwrap();

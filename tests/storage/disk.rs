@@ -36,6 +36,7 @@ struct World {
     files: BTreeMap<String, FileState>,
     boot: u64,
     operations: u64,
+    bytes_read: usize,
     /// The operation numbers of all syncs.
     syncs: Vec<u64>,
     dies_at: Option<u64>,
@@ -84,6 +85,11 @@ impl DiskState {
     pub fn operations(&self) -> (u64, Vec<u64>) {
         let world = self.world();
         (world.operations, world.syncs.clone())
+    }
+
+    /// The number of bytes that were read from all files.
+    pub fn bytes_read(&self) -> usize {
+        self.world().bytes_read
     }
 
     /// Makes the next sync fail once.
@@ -216,7 +222,9 @@ impl DiskFile for SimFile {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.with(&mut *self.disk.alive()?, |file| {
+        let mut world = self.disk.alive()?;
+        world.bytes_read += out.len();
+        self.with(&mut world, |file| {
             let bytes = file.view.get(place(offset)..place(offset) + out.len());
             out.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
             Ok(())

@@ -29,6 +29,8 @@ use crate::types::{Index, PartitionId, StorageId};
 const FIRST_BLOB: TableDefinition<(), (u64, u64, u64)> = TableDefinition::new("first_blob");
 pub(super) const REWRITE: TableDefinition<(u32, u64), &[u8]> = TableDefinition::new("rewrite");
 pub(super) const PARTS: TableDefinition<u32, &[u8]> = TableDefinition::new("parts");
+/// The number of moved entries that are read at a time.
+const MOVED_READ_ENTRIES: u64 = 16;
 
 /// The open files, with the index of each partition.
 #[derive(Debug)]
@@ -234,21 +236,27 @@ impl LogFile {
         let mut budget = Budget::new(bytes_max);
         let mut entries = Vec::new();
         for run in runs {
-            for entry in self.read_run(transaction, partition, *run)? {
-                if !budget.take(entry.payload.len()) {
-                    return Ok(entries);
+            let mut next = run.first;
+            while next <= run.last {
+                for entry in self.read_from(transaction, partition, Run { first: next, ..*run })? {
+                    if !budget.take(entry.payload.len()) {
+                        return Ok(entries);
+                    }
+                    next = entry.index.next();
+                    entries.push(entry);
                 }
-                entries.push(entry);
             }
         }
         Ok(entries)
     }
 
-    fn read_run(
+    /// Reads at least the first entry of a run. A run of moved entries may be as large as the whole log, so it is read
+    /// in parts.
+    fn read_from(
         &self,
         transaction: &ReadTransaction,
         partition: PartitionId,
-        run: Run,
+        mut run: Run,
     ) -> Result<Vec<Entry>, StorageError> {
         let entries = match run.location {
             Location::Blob(seq, span) => {
@@ -257,7 +265,10 @@ impl LogFile {
                 record::decode_entries(&record, partition, (run.first, run.last))
                     .map_err(|error| blob_error(self.blobs.file(), seq, error))?
             }
-            Location::Moved => self.read_moved(transaction, partition, run)?,
+            Location::Moved => {
+                run.last = run.last.min(Index(run.first.0 + MOVED_READ_ENTRIES - 1));
+                self.read_moved(transaction, partition, run)?
+            }
         };
         let wanted = run.first.0..=run.last.0;
         if !entries.iter().map(|entry| entry.index.0).eq(wanted) {
