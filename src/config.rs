@@ -155,7 +155,7 @@ pub struct Keeping {
     pub save_ticks: u32,
     /// The minimum number of entries that one compaction of the log removes.
     pub compact_entries: u64,
-    /// The maximum number of entries that are kept for unreachable followers,
+    /// The maximum number of entries that are kept for slow followers while the state is small,
     pub log_entries_max: u64,
     /// and their maximum size in bytes.
     pub log_bytes_max: u64,

@@ -143,10 +143,10 @@ pub const APPEND_BYTES_IN_FLIGHT_MAX: usize = 8 * 1024 * 1024;
 pub const UNCOMMITTED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The maximum size of the recent entries that a partition keeps in memory. Older ones are read from the log store.
 pub const LOG_TAIL_BYTES_MAX: usize = 1024 * 1024;
-/// The maximum number of entries that a partition keeps for unreachable followers. A follower that needs older ones
+/// The maximum number of entries that a partition keeps for slow followers. A follower that needs older ones
 /// gets a snapshot.
 pub const LOG_ENTRIES_KEPT_MAX: u64 = 256 * 1024;
-/// The maximum size of the entries that a partition keeps for unreachable followers, in bytes.
+/// Their maximum size in bytes. Both limits are added once more for each such amount of state in the partition.
 pub const LOG_BYTES_KEPT_MAX: u64 = 64 * 1024 * 1024;
 /// The number of entries that all partitions of a node together may keep only to compact their logs less often.
 pub const UNCOMPACTED_ENTRIES_MAX: u64 = 64 * 1024;

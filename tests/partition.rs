@@ -10,8 +10,8 @@ use bench_top::{Answer, Bench, replicas};
 use bytes::Bytes;
 use kapu::error::{LeaderHint, NotLeader, PartitionError};
 use kapu::limits;
-use kapu::partition::Failure;
-use kapu::raft::{Body, Entry, Position, Role};
+use kapu::partition::{Event, Failure};
+use kapu::raft::{Body, Entry, Message, Position, Role};
 use kapu::types::{Index, NodeId, PartitionId, Term};
 
 /// The refusal of a replica that does not lead. Without a cluster map, it has no address.
@@ -408,6 +408,46 @@ fn follower_that_was_away_too_long_gets_a_snapshot_and_goes_on() {
     assert_eq!(leader.applied, follower.applied);
     assert_eq!(replicas.node(0).core.digest(), replicas.node(2).core.digest());
     assert_eq!(replicas.node(2).installed, 1, "one is enough");
+}
+
+/// Commits 12,000 entries, six times the limit of the log, while the third replica misses some messages.
+fn load_while_lost(replicas: &mut bench_top::Replicas, is_lost: fn(&Body) -> bool) {
+    let arrives = |message: &Message| message.to != NodeId(3) || !is_lost(&message.body);
+    for _ in 0..300 {
+        for _ in 0..40 {
+            replicas.node(0).propose("a");
+            replicas.settle_where(arrives);
+        }
+        replicas.node(0).tick();
+        replicas.node(2).core.handle(Event::Tick);
+    }
+}
+
+#[test]
+fn slow_follower_gets_a_snapshot_only_if_the_log_is_larger_than_the_state() {
+    for (command, gets_snapshot) in [("a", true), ("grow", false)] {
+        let mut replicas = replicas();
+        replicas.elect(0);
+        replicas.node(0).propose(command);
+        load_while_lost(&mut replicas, |body| matches!(body, Body::Append { .. }));
+        tick_leader(&mut replicas, 10);
+        assert_eq!(replicas.node(0).core.digest(), replicas.node(2).core.digest());
+        assert_eq!(replicas.node(2).installed > 0, gets_snapshot, "after {command}");
+    }
+}
+
+/// Symptom: a replica of 2 GB never caught up under load. Each transfer took longer than the log was kept.
+#[test]
+fn one_snapshot_of_a_large_state_is_enough_under_load() {
+    let mut replicas = replicas_with_one_behind();
+    replicas.node(0).propose("grow");
+    load_while_lost(&mut replicas, |body| matches!(body, Body::SnapshotRows(_)));
+    assert_eq!(replicas.node(2).installed, 0);
+    // The leader closes the snapshot before the follower has the entries after it.
+    load_while_lost(&mut replicas, |body| matches!(body, Body::Append { .. }));
+    tick_leader(&mut replicas, 10);
+    assert_eq!(replicas.node(0).core.digest(), replicas.node(2).core.digest());
+    assert_eq!(replicas.node(2).installed, 1);
 }
 
 #[test]

@@ -310,7 +310,7 @@ impl Raft {
 
     /// Updates the index up to which all replicas may compact their logs: the entries that all live followers have
     /// durably. A follower is live if it has replied within two election timeouts. Others may need a snapshot when they
-    /// return.
+    /// return. Then the index falls again, so that they get the entries after that snapshot.
     pub(super) fn note_held_by_live(&mut self) {
         let silent_ticks_max = 2 * self.config.election_ticks;
         let own = self.log.durable().min(self.log.commit());
@@ -321,8 +321,7 @@ impl Raft {
             .progress
             .values()
             .filter(|progress| progress.silent_ticks <= silent_ticks_max);
-        let held = live.map(Progress::matched).min().map_or(own, |least| least.min(own));
-        self.held_by_live = self.held_by_live.max(held);
+        self.held_by_live = live.map(Progress::matched).fold(own, Index::min);
     }
 
     /// All other members.

@@ -49,6 +49,8 @@ struct Counter {
     alarms: u64,
     alarm: Option<LogTime>,
     changed: bool,
+    /// The size that it claims to have; the command "grow" sets it.
+    bytes: usize,
     waiting: Vec<Ticket>,
     seen: Arc<Mutex<Seen>>,
 }
@@ -84,6 +86,7 @@ impl StateMachine for Counter {
         match command {
             "wait" => return self.waiting.push(ticket),
             "wake" => self.wake("a later command", out),
+            "grow" => self.bytes = 1 << 30,
             _ => {}
         }
         out.answer(ticket, format!("{command} applied as {}", self.count));
@@ -92,6 +95,10 @@ impl StateMachine for Counter {
     fn query(&self, _now: LogTime, query: &[u8]) -> machine::Answer {
         assert_eq!(query, b"count");
         machine::Answer::new(format!("count {}, alarms {}", self.count, self.alarms))
+    }
+
+    fn bytes(&self) -> usize {
+        self.bytes
     }
 
     fn next_deadline(&self) -> Option<LogTime> {
@@ -669,10 +676,11 @@ impl Replicas {
 
     /// The same, while one replica is disconnected.
     pub fn settle_without(&mut self, away: usize) {
-        self.settle_where(|to| to != away);
+        self.settle_where(|message| message.to != node(away as u64 + 1));
     }
 
-    fn settle_where(&mut self, reaches: impl Fn(usize) -> bool) {
+    /// The same, while all other messages are lost.
+    pub fn settle_where(&mut self, arrives: impl Fn(&Message) -> bool) {
         loop {
             let mut messages = Vec::new();
             for bench in &mut self.0 {
@@ -684,7 +692,7 @@ impl Replicas {
             }
             for message in messages {
                 let to = usize::try_from(message.to.0).unwrap() - 1;
-                if reaches(to) {
+                if arrives(&message) {
                     self.0[to].core.handle(Event::Message(message));
                 }
             }

@@ -74,7 +74,7 @@ impl Core {
 
     /// Removes log entries whose effects are saved here: those that all live followers have, and those above the size
     /// limit. Entries after an open snapshot are kept up to a greater limit; otherwise its receiver would need a new
-    /// snapshot.
+    /// snapshot. Both limits grow with the state, because a large state takes longer to send.
     pub(super) fn compact(&mut self, effects: &mut Effects) {
         let log = self.raft.log();
         let Keeping {
@@ -83,7 +83,14 @@ impl Core {
             compact_entries,
             ..
         } = self.keeping;
-        let surplus = |times| log.surplus(times * log_entries_max, times * log_bytes_max);
+        let for_state = self.machine.bytes() as u64 / limits::LOG_BYTES_KEPT_MAX;
+        let surplus = |times: u64| {
+            let times = times + for_state;
+            log.surplus(
+                log_entries_max.saturating_mul(times),
+                log_bytes_max.saturating_mul(times),
+            )
+        };
         let wanted = self.raft.held_by_live().max(surplus(1));
         let wanted = match self.snapshots.pinned() {
             Some(at) => wanted.min(at.index).max(surplus(limits::LOG_KEPT_FOR_SNAPSHOT_MAX)),
