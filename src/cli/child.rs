@@ -242,13 +242,8 @@ impl Child {
     }
 
     /// Records that the command has survived the signals that were forwarded so far.
-    pub fn survived_forwarded(&mut self) {
+    pub fn forget_hangups(&mut self) {
         self.groups.forget_noted();
-    }
-
-    /// Records that a forwarded signal has ended the command: the work that it had then must end, too.
-    pub fn ended_by_forwarded(&mut self) {
-        self.groups.include_noted();
     }
 
     /// Sends `stop` to all processes of the command, waits until they have ended, and kills them after `grace`.

@@ -139,6 +139,9 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
     loop {
         warn(guards, &mut warned);
         child.track_groups();
+        if SystemClock.now() >= signal_until {
+            child.forget_hangups();
+        }
         let left = guards.expires_in();
         let until = SystemClock.now_with_suspend() + left;
         child.allow(Lease { until, grace });
@@ -156,9 +159,6 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
                 return Err(Failure::new(Exit::TimeOver, "the command was stopped after the time of --at-most"));
             }
             stop = signals.next() => {
-                if SystemClock.now() >= signal_until {
-                    child.survived_forwarded();
-                }
                 signal_until = SystemClock.now().saturating_add(grace.max(SIGNAL_EFFECT_MIN));
                 child.forward(stop);
             }
@@ -170,9 +170,6 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
                     child.share_interrupt(exit);
                     // A signal may have ended only a shell, and not the work below it.
                     let was_signalled = signals.is_stopping || SystemClock.now() < signal_until;
-                    if SystemClock.now() < signal_until {
-                        child.ended_by_forwarded();
-                    }
                     if (was_signalled || is_by_signal(exit)) && guards.is_held() {
                         end(&mut child, grace).await;
                     }

@@ -77,25 +77,33 @@ async fn work_in_another_group_ends_after_a_signal_has_ended_its_shell() {
     }
 }
 
-/// Symptom: the first SIGHUP ended the parent of the work, so the search at the second one lost the work.
+/// Symptom: a SIGHUP ended the parent of the work. A second SIGHUP, or the loss of the lock, then missed the work.
 #[tokio::test]
-async fn work_in_another_session_ends_after_two_hangups() {
+async fn work_in_another_session_ends_after_a_hangup_has_ended_its_parent() {
     let cluster = Cluster::start(1).await;
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let file = directory.path().join("pids");
     let report = "echo $$ >> \"$0\"; exec sleep 600";
     let script = format!("trap 'trap - HUP; {report}' HUP; (setsid -w sh -c '{report}' \"$0\"; true) & wait");
-    let mut lock = Process::start(
-        cluster
-            .at(&["lock", "a", "--grace", "1h", "--", "sh", "-c", &script])
-            .arg(&file),
-    );
-    pids(&file, 1).await;
-    lock.signal(Signal::HUP);
-    let pids = pids(&file, 2).await;
-    lock.signal(Signal::HUP);
-    lock.exit().await;
-    all_end(&pids).await;
+    for name in ["lost", "hangup"] {
+        let file = directory.path().join(name);
+        let mut command = cluster.at(&["lock", name, "--grace", "1h", "--", "sh", "-c", &script]);
+        let mut lock = Process::start(command.arg(&file));
+        pids(&file, 1).await;
+        lock.signal(Signal::HUP);
+        let pids = pids(&file, 2).await;
+        match name {
+            "lost" => assert!(
+                cluster
+                    .run_kapu(&["force-release", name, "--token", "1"])
+                    .await
+                    .status
+                    .success()
+            ),
+            _ => lock.signal(Signal::HUP),
+        }
+        lock.exit().await;
+        all_end(&pids).await;
+    }
 }
 
 /// Symptom: the watcher ended the shell just before `kapu` searched for its groups. Several locks, because the order

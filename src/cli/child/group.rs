@@ -85,7 +85,7 @@ impl Groups {
         self.search_for(|_| true);
     }
 
-    /// Notes the groups in other sessions. They count only after [`Groups::include_noted`].
+    /// Notes the groups in other sessions. They count only if [`Groups::signal`] follows soon.
     pub fn note_all(&mut self) {
         self.search();
         let mut all = self.clone();
@@ -99,8 +99,7 @@ impl Groups {
         self.noted.clear();
     }
 
-    /// Adds the noted groups, because the signal has ended the command.
-    pub fn include_noted(&mut self) {
+    fn include_noted(&mut self) {
         for group in std::mem::take(&mut self.noted) {
             self.descendants.extend((!self.contains(group)).then_some(group));
         }
@@ -125,8 +124,9 @@ impl Groups {
         self.all().any(|known| known == group)
     }
 
-    /// Sends a signal to all groups, also to those in other sessions that still have their parents.
+    /// Sends a signal to all groups, also to those in other sessions that still have their parents, or were noted.
     pub fn signal(&mut self, signal: Signal) {
+        self.include_noted();
         self.search_all();
         self.all().for_each(|group| group.signal(signal));
     }
