@@ -5,9 +5,9 @@
 //! recover on all machines before any of them runs, so the new node looks again while it runs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, DirBuilder};
+use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::time::Duration;
 
@@ -134,6 +134,8 @@ fn remembered(data_dir: &Path) -> Addresses {
 fn store(data_dir: &Path, addresses: &Addresses) -> io::Result<()> {
     let line = |(address, found): (&String, &bool)| format!("{address}{}\n", if *found { FOUND } else { "" });
     let mut file = NamedTempFile::new_in(data_dir)?;
+    // The node must be able to read it, also if root has run the command.
+    file.as_file().set_permissions(Permissions::from_mode(0o644))?;
     file.write_all(String::from_iter(addresses.iter().map(line)).as_bytes())?;
     file.as_file().sync_all()?;
     Ok(file.persist(data_dir.join(OLD_NODES)).map(drop)?)
@@ -164,9 +166,9 @@ async fn ask_others(
     own: &str,
 ) -> Vec<(String, Result<NodeStatus, CallError>)> {
     let resolve = async |address: &str| BTreeSet::from_iter(lookup_host(address).await.into_iter().flatten());
-    let mut others = Vec::new();
+    let (own_sockets, mut others) = (resolve(own).await, Vec::new());
     for address in addresses.into_iter().filter(|address| address != own) {
-        if client.at([&address]).is_ok() && resolve(&address).await.is_disjoint(&resolve(own).await) {
+        if client.at([&address]).is_ok() && resolve(&address).await.is_disjoint(&own_sockets) {
             others.push(address);
         }
     }
@@ -225,9 +227,9 @@ async fn search(
                 tracing::warn!("cannot write {}: {error}", file.display());
             }
             let why = format!(
-                "this node was restored or recovered, but {rival} runs at {address}, and both may grant the same locks. Keep only one of them, and \
-                 add all other machines to it with empty data directories and --join. Only if no client can ever reach both, delete the file {} \
-                 and start this node again",
+                "this node was restored or recovered, but {rival} runs at {address}, and both may grant the same locks. Keep the cluster \
+                 that your clients have used last, and stop the other one. When you are sure, add its machines with empty data directories and --join. Only if no client can ever reach both: \
+                 block the other cluster at the peer port of this node, delete the file {}, and start this node again",
                 file.display()
             );
             if may_grant && is_alone && (is_start && round == 0 || own.pause_seconds() > 0) {
@@ -279,6 +281,8 @@ mod tests {
         let addresses = Addresses::from([("a:1".to_owned(), false), ("b:1".to_owned(), true)]);
         store(directory.path(), &addresses).unwrap();
         assert_eq!(remembered(directory.path()), addresses);
+        let metadata = fs::metadata(directory.path().join(OLD_NODES)).unwrap();
+        assert_eq!(metadata.permissions().mode() & 0o777, 0o644);
     }
 
     /// Symptom: two remaining nodes of one cluster were recovered, and both new clusters granted the same locks. The
