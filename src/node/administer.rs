@@ -7,7 +7,7 @@ use crate::admin::{AdminReply, AdminRequest, Admission, BackupCursor, BackupStep
 use crate::config::{NodeConfig, is_local};
 use crate::error::{AdminError, PartitionError};
 use crate::limits::TOLERANT_VOTERS_MIN;
-use crate::map::{ClusterMap, Health, MapCommand, MapNode, MapOutcome, MapRefusal};
+use crate::map::{ClusterMap, MapCommand, MapNode, MapOutcome, MapRefusal};
 use crate::network::Roster as _;
 use crate::node::NodeHandle;
 use crate::node::directory::Directory;
@@ -194,11 +194,10 @@ impl NodeHandle {
 /// Refuses to drain or remove a live `node` if `needed` other nodes exist, but fewer of them reply. The map cannot
 /// check this.
 fn check_live_nodes(map: &ClusterMap, node: NodeId, needed: usize, directory: &Directory) -> Result<(), AdminError> {
-    let is_live = |id: &NodeId| directory.health(*id) == Health::Live;
     let others = map.nodes.keys().filter(|id| **id != node && map.takes_replicas(**id));
-    let (live, dead): (Vec<NodeId>, Vec<_>) = others.partition(|id| is_live(id));
+    let (live, dead): (Vec<NodeId>, Vec<_>) = others.partition(|id| directory.is_live(**id));
     let needs_dead = live.len() < needed && live.len() + dead.len() >= needed;
-    if !(needs_dead && map.takes_replicas(node) && is_live(&node)) {
+    if !(needs_dead && map.takes_replicas(node) && directory.is_live(node)) {
         return Ok(());
     }
     if let Some(new) = dead.iter().find(|id| directory.is_new(**id)) {

@@ -101,7 +101,7 @@ impl Directory {
         }
     }
 
-    /// Records a heartbeat, which may be one of this node.
+    /// Records a heartbeat. For one of this node, `is_impaired` must say only whether the disk hangs.
     pub fn record(&self, from: NodeId, led: &[Leadership], is_impaired: bool) {
         let mut state = self.lock();
         let (tick, mut has_news) = (state.tick, false);
@@ -169,8 +169,12 @@ impl Directory {
         }
     }
 
-    /// Whether heartbeats of `node` arrive. What they say does not matter, or two nodes could keep each other impaired.
-    /// True for a node that is not a member yet.
+    pub fn is_live(&self, node: NodeId) -> bool {
+        self.health(node) == Health::Live
+    }
+
+    /// Whether heartbeats of `node` arrive. Impaired ones count too: otherwise two nodes that have once missed each
+    /// other would stay impaired. True for a node that is not a member yet.
     pub fn hears(&self, node: NodeId) -> bool {
         let state = self.lock();
         let member = state.members.get(&node);

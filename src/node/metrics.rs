@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use crate::map::Health;
 use crate::metrics::Metrics;
 use crate::node::NodeHandle;
 use crate::partition::Mailbox;
@@ -19,7 +18,7 @@ impl NodeHandle {
     /// Whether a member sends and receives heartbeats, and its disk works.
     #[must_use]
     pub fn is_live(&self, member: NodeId) -> bool {
-        self.0.directory.health(member) == Health::Live
+        self.0.directory.is_live(member)
     }
 
     /// The recent requests per second in each partition, as the leaders report them.
