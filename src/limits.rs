@@ -137,7 +137,8 @@ pub const ENTRY_COMMANDS_MAX: usize = 1024;
 pub const APPEND_BYTES_MAX: usize = 520 * 1024;
 /// The maximum number of append messages in flight to one follower.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 128;
-/// The maximum size of the entries in flight to one follower, in bytes.
+/// The maximum size of the entries in flight to one follower, including their overhead. It also limits how much a
+/// leader reads from the disk at once.
 pub const APPEND_BYTES_IN_FLIGHT_MAX: usize = 8 * 1024 * 1024;
 /// The maximum size of uncommitted entries at a leader, in bytes. Above it, proposals are refused as overloaded.
 pub const UNCOMMITTED_BYTES_MAX: usize = 16 * 1024 * 1024;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::limits;
-use crate::raft::log::Log;
+use crate::raft::log::{ENTRY_OVERHEAD, Log};
 use crate::raft::membership::is_membership;
 use crate::raft::message::{Body, Position};
 use crate::raft::progress::{Mode, Progress};
@@ -217,7 +217,7 @@ impl Raft {
         } else {
             Vec::new()
         };
-        let bytes = entries.iter().map(|entry| entry.payload.len()).sum();
+        let bytes = entries.iter().map(|entry| entry.payload.len() + ENTRY_OVERHEAD).sum();
         let last = entries.last().map_or(prev.index, |entry| entry.index);
         if may_send {
             progress.sent(last, bytes);

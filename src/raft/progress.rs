@@ -95,7 +95,7 @@ impl Progress {
             && self.bytes_in_flight < limits::APPEND_BYTES_IN_FLIGHT_MAX
     }
 
-    /// Records an append with the last entry `last` and `bytes` of payload.
+    /// Records an append with the last entry `last` and a size of `bytes`.
     pub fn sent(&mut self, last: Index, bytes: usize) {
         match &mut self.mode {
             Mode::Probe { waiting } => *waiting = true,
