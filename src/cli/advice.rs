@@ -40,34 +40,44 @@ fn missing_zones(view: &ClusterView) -> Option<String> {
     let (without, with): (Vec<_>, Vec<_>) = view.members().partition(|info| info.zone.is_empty());
     (!without.is_empty() && !with.is_empty()).then(|| {
         let nodes = list_nodes(without.iter().map(|info| &info.node));
-        format!("node {nodes} has no zone, so it counts as a further zone; restart it with --zone")
+        format!("no zone is set for node {nodes}; each such node counts as a further zone, so restart it with --zone")
     })
 }
 
 /// Warns if the nodes are in several zones, but the loss of one zone would stop partitions.
 pub fn zones(view: &ClusterView) -> Option<String> {
     let zones: BTreeMap<_, _> = view.members().map(|info| (info.node, &info.zone)).collect();
-    let needs_one_zone = |(_, replica): &(_, &PartitionStatus)| {
+    let needs_one_zone = |replica: &PartitionStatus| {
         let mut found: Vec<_> = replica.membership.voters().map(|node| zones.get(&node)).collect();
         found.sort();
         !replica.membership.is_joint() && found.chunk_by(PartialEq::eq).any(|same| 2 * same.len() >= found.len())
     };
-    let count = view.leaders().filter(needs_one_zone).count();
-    (count > 0 && zones.values().min() != zones.values().max()).then(|| format!(
-        "{count} partitions would stop if one zone failed; to survive that, use nodes in three zones that are not drained"
-    ))
+    let partitions = name_partitions(view, needs_one_zone)?;
+    (zones.values().min() != zones.values().max()).then(|| {
+        format!(
+            "{partitions} would stop if one zone failed; to survive that, use nodes in three zones that are not drained"
+        )
+    })
 }
 
 /// Warns of partitions that the next failure stops, although the replication is higher.
 pub fn few_voters(view: &ClusterView) -> Option<String> {
     let needed = (view.statuses().next()?.replication as usize).min(TOLERANT_VOTERS_MIN);
-    let leaders = view.leaders();
-    let count = leaders
-        .filter(|(_, replica)| replica.membership.voters().count() < needed)
-        .count();
-    (count > 0).then(|| format!(
-        "{count} partitions have fewer than {needed} voters, so the next failure stops them; start the missing nodes, or add new ones"
+    let partitions = name_partitions(view, |replica| replica.membership.voters().count() < needed)?;
+    Some(format!(
+        "the next failure stops {partitions} with fewer than {needed} voters; start the missing nodes, or add new ones"
     ))
+}
+
+/// Words for the partitions whose leader matches. The system partition is not counted, as in all other output.
+fn name_partitions(view: &ClusterView, matches: impl Fn(&PartitionStatus) -> bool) -> Option<String> {
+    let found = view.leaders().filter(|(_, replica)| matches(replica));
+    let (system, of_locks): (Vec<_>, Vec<_>) = found.partition(|(_, replica)| Some(replica.partition) == view.system());
+    match of_locks.len() {
+        0 => (!system.is_empty()).then(|| "the system partition".to_owned()),
+        1 => Some("1 partition".to_owned()),
+        count => Some(format!("{count} partitions")),
+    }
 }
 
 /// Warns if the cluster has enough nodes to survive a failure, but too few replicas.
@@ -233,16 +243,21 @@ mod tests {
             status.replication = 3;
             let voters = (1..=voters).map(|id| (NodeId(id), format!("h{id}:1")));
             status.partitions[0].membership = Membership::of_voters(voters).into();
-            few_voters(&ClusterView::of(vec![("h1:1".to_owned(), Ok(status))])).is_some()
+            status.system = Some(PartitionStatus {
+                partition: PartitionId(1),
+                ..status.partitions[0].clone()
+            });
+            let warning = few_voters(&ClusterView::of(vec![("h1:1".to_owned(), Ok(status))]));
+            warning.map(|warning| warning.contains("stops 1 partition with"))
         });
-        assert_eq!(warns, [true, false]);
+        assert_eq!(warns, [Some(true), None]);
     }
 
     #[test]
     fn a_node_without_a_zone_is_named_if_the_others_have_one() {
         assert_eq!(about_placement(&view(Role::Leader, [""; 3])), None);
         let warning = about_placement(&view(Role::Leader, ["a", "", "b"])).unwrap();
-        assert!(warning.starts_with("node 2 has no zone"), "{warning}");
+        assert!(warning.starts_with("no zone is set for node 2;"), "{warning}");
     }
 
     #[test]
