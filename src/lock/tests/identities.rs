@@ -1,5 +1,7 @@
 //! A hold belongs to its identity, also after its command and its row were encoded.
 
+use super::model::History;
+use super::steps::Step;
 use super::{Acquire, Command, Outcome, Table};
 use crate::lock::HoldId;
 use crate::machine::Ticket;
@@ -94,4 +96,26 @@ fn a_session_takes_locks_only_for_its_identity() {
     send("first", Command::Lock(acquire(".session/0/s", "x")));
     assert_eq!(send("second", join.clone()), Some(Outcome::LockDoesNotExist));
     assert!(matches!(send("first", join), Some(Outcome::Locked { .. })));
+}
+
+/// A history that the random test found: the owner gets a shared hold, while its exclusive request still waits.
+#[test]
+fn a_refused_upgrade_leaves_the_line_as_it_is() {
+    let lock = |owner, acquisition, ttl_ms, permits| {
+        let (name, owner) = (Resource::new("c").unwrap(), Owner::new(str::as_bytes(owner)).unwrap());
+        let mut wanted = Acquire::new(name, owner, ttl_ms, AcquisitionId(acquisition)).waiting();
+        wanted.permits.0 = permits;
+        Step::Apply(Command::Lock(wanted))
+    };
+    let mut history = History::default();
+    for step in [
+        lock("z", 0, 5, 1),
+        lock("y", 1, 9, 2),
+        lock("y", 0, 9, 1),
+        Step::Wait(5),
+        lock("y", 0, 1, 1),
+    ] {
+        history.run(&step).unwrap();
+    }
+    assert_eq!(history.table.waiters("c"), 1);
 }

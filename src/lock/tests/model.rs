@@ -374,9 +374,9 @@ impl Saved {
 
 /// One history: a table that is saved and restored, a replica that is not, the model and the referee.
 #[derive(Default)]
-struct History {
+pub(super) struct History {
     now: u64,
-    table: Table,
+    pub table: Table,
     replica: Table,
     model: Model,
     referee: Referee,
@@ -386,7 +386,7 @@ struct History {
 }
 
 impl History {
-    fn run(&mut self, step: &Step) -> Result<(), TestCaseError> {
+    pub fn run(&mut self, step: &Step) -> Result<(), TestCaseError> {
         let now = LogTime(self.now);
         match step {
             Step::Wait(ms) => self.now += ms,
@@ -434,7 +434,11 @@ impl History {
         prop_assert_eq!(&outcome, &self.model.apply(now.0, ticket, command));
         prop_assert_eq!(&outcome, &self.replica.apply(now, ticket, command));
         if let Command::Lock(wanted @ Acquire { waits: true, .. }) = command {
-            prop_assert_eq!(outcome.is_none(), self.table.waiting(now, wanted).is_some());
+            // A refused upgrade has an outcome, although an earlier request of the acquisition may still wait.
+            let is_same = |other: &Held| other.owner == wanted.owner && other.acquisition == wanted.acquisition;
+            let is_in_line = self.model.line(&wanted.resource).any(|waits| is_same(&waits.wanted));
+            prop_assert_eq!(is_in_line, self.table.waiting(now, wanted).is_some());
+            prop_assert!(outcome.is_some() || is_in_line, "a request without an outcome waits");
         }
         if let Some(outcome) = outcome {
             self.referee.judge((now.0, now.0), command, &outcome)?;
