@@ -149,6 +149,8 @@ pub const LOG_TAIL_BYTES_MAX: usize = 1024 * 1024;
 pub const LOG_ENTRIES_KEPT_MAX: u64 = 256 * 1024;
 /// Their maximum size in bytes. Both limits are added once more for each such amount of state in the partition.
 pub const LOG_BYTES_KEPT_MAX: u64 = 64 * 1024 * 1024;
+/// The number of ticks for which a leader keeps a log of the size of its state for a follower that does not reply.
+pub const LOG_KEPT_FOR_SILENT_TICKS: u32 = 3000;
 /// The number of entries that all partitions of a node together may keep only to compact their logs less often.
 pub const UNCOMPACTED_ENTRIES_MAX: u64 = 64 * 1024;
 /// The maximum number of missing entries with which a learner counts as up to date, and may become a voter.

@@ -408,6 +408,11 @@ fn follower_that_was_away_too_long_gets_a_snapshot_and_goes_on() {
     assert_eq!(leader.applied, follower.applied);
     assert_eq!(replicas.node(0).core.digest(), replicas.node(2).core.digest());
     assert_eq!(replicas.node(2).installed, 1, "one is enough");
+    assert_eq!(
+        replicas.node(2).discarded,
+        1,
+        "the event loop does not free the old state"
+    );
 }
 
 /// Commits 12,000 entries, six times the limit of the log, while the third replica misses some messages.
@@ -420,6 +425,24 @@ fn load_while_lost(replicas: &mut bench_top::Replicas, is_lost: fn(&Body) -> boo
         }
         replicas.node(0).tick();
         replicas.node(2).core.handle(Event::Tick);
+    }
+}
+
+/// Symptom: a follower stood still for two seconds after a large snapshot, and then needed another one.
+#[test]
+fn large_state_keeps_the_log_for_a_silent_follower_but_not_for_ever() {
+    for (ticks, snapshots) in [(0, 0), (limits::LOG_KEPT_FOR_SILENT_TICKS, 1)] {
+        let mut replicas = replicas();
+        replicas.elect(0);
+        replicas.node(0).propose("grow");
+        load_while_lost(&mut replicas, |_| true);
+        for _ in 0..ticks {
+            replicas.node(0).tick();
+            replicas.settle_without(2);
+        }
+        tick_leader(&mut replicas, 10);
+        assert_eq!(replicas.node(0).core.digest(), replicas.node(2).core.digest());
+        assert_eq!(replicas.node(2).installed, snapshots, "after {ticks} more ticks");
     }
 }
 

@@ -44,6 +44,8 @@ pub enum Step {
     Stage(SnapshotRows),
     /// Delete the received rows.
     Abandon,
+    /// Free this state machine on another thread. With a million locks, that takes seconds.
+    Discard(Box<dyn StateMachine>),
 }
 
 /// A completely received state.
@@ -240,7 +242,7 @@ impl Snapshots {
             return None;
         };
         if !raft.needs_snapshot(incoming.at) {
-            self.steps.push(Step::Abandon);
+            self.steps.extend([Step::Abandon, Step::Discard(finished.machine)]);
             return None;
         }
         let mark = StateMark {

@@ -312,16 +312,27 @@ impl Raft {
     /// durably. A follower is live if it has replied within two election timeouts. Others may need a snapshot when they
     /// return. Then the index falls again, so that they get the entries after that snapshot.
     pub(super) fn note_held_by_live(&mut self) {
-        let silent_ticks_max = 2 * self.config.election_ticks;
-        let own = self.log.durable().min(self.log.commit());
-        let Some((leader, _)) = self.leader_and_log() else {
-            return;
+        if matches!(self.role, RoleState::Leader(_)) {
+            let own = self.log.durable().min(self.log.commit());
+            let held = self.held_by_followers(2 * self.config.election_ticks);
+            self.held_by_live = held.map_or(own, |held| held.min(own));
+        }
+    }
+
+    /// The last entry that all followers have durably, except those that have been silent for longer. `None` if there
+    /// is no such follower.
+    #[must_use]
+    pub fn held_by_followers(&self, silent_ticks_max: u32) -> Option<Index> {
+        let RoleState::Leader(leader) = &self.role else {
+            return None;
         };
-        let live = leader
+        let has_replied = |progress: &&Progress| progress.silent_ticks <= silent_ticks_max;
+        leader
             .progress
             .values()
-            .filter(|progress| progress.silent_ticks <= silent_ticks_max);
-        self.held_by_live = live.map(Progress::matched).fold(own, Index::min);
+            .filter(has_replied)
+            .map(Progress::matched)
+            .min()
     }
 
     /// All other members.

@@ -325,7 +325,11 @@ impl Log {
         };
         let tail_first = self.last.index.0 + 1 - self.tail.len() as u64;
         if first.0 < tail_first {
-            let read = self.reader.read(first, last.min(Index(tail_first - 1)), bytes_max);
+            // The reader counts no overhead, so it would read many small entries that do not fit.
+            let last_fitting = first.0.saturating_add((bytes_max / ENTRY_OVERHEAD) as u64);
+            let read = self
+                .reader
+                .read(first, last.min(Index(last_fitting.min(tail_first - 1))), bytes_max);
             return read.into_iter().take_while(fits).collect();
         }
         let skip = usize::try_from(first.0 - tail_first).expect("the tail fits in memory");

@@ -253,6 +253,8 @@ pub struct Bench {
     staged: Vec<Row>,
     /// Number of installed snapshots.
     pub installed: usize,
+    /// Number of state machines that the core has given away to be freed.
+    pub discarded: usize,
     /// Whether writes to the log do not complete.
     pub disk_hangs: bool,
 }
@@ -315,6 +317,7 @@ impl Bench {
             open: None,
             staged: Vec::new(),
             installed: 0,
+            discarded: 0,
             disk_hangs: false,
         }
     }
@@ -598,6 +601,7 @@ impl Bench {
             }),
             Step::Stage(rows) => self.stage(rows),
             Step::Close | Step::Abandon => self.open = None,
+            Step::Discard(_) => self.discarded += 1,
         }
     }
 

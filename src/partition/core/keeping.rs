@@ -11,6 +11,7 @@ use crate::limits;
 use crate::machine::{Answer, Outbox, Row};
 use crate::partition::event::Reply;
 use crate::partition::log_clock::Passed;
+use crate::partition::snapshots::Step;
 use crate::raft::SnapshotEnd;
 use crate::storage::StateMark;
 use crate::types::Index;
@@ -72,37 +73,50 @@ impl Core {
         effects.save = Some((mark, rows));
     }
 
-    /// Removes log entries whose effects are saved here: those that all live followers have, and those above the size
-    /// limit. Entries after an open snapshot are kept up to a greater limit; otherwise its receiver would need a new
-    /// snapshot. Both limits grow with the state, because a large state takes longer to send.
-    pub(super) fn compact(&mut self, effects: &mut Effects) {
-        let log = self.raft.log();
+    /// The index up to which no follower needs the log, or may not expect it any more.
+    ///
+    /// A snapshot costs more than a log of the same size. So each follower that has replied recently may be behind by
+    /// the size of the state, and a live one by the limit of the log in addition. The entries after an open snapshot
+    /// have a greater limit; otherwise its receiver would need a new snapshot.
+    fn unneeded(&self) -> Index {
         let Keeping {
             log_entries_max,
             log_bytes_max,
-            compact_entries,
             ..
         } = self.keeping;
-        let for_state = self.machine.bytes() as u64 / limits::LOG_BYTES_KEPT_MAX;
-        let surplus = |times: u64| {
-            let times = times + for_state;
+        let state_in_limits = self.machine.bytes() as u64 / limits::LOG_BYTES_KEPT_MAX;
+        let above = |extra: u64| {
+            let times = extra + state_in_limits;
+            let log = self.raft.log();
             log.surplus(
                 log_entries_max.saturating_mul(times),
                 log_bytes_max.saturating_mul(times),
             )
         };
-        let wanted = self.raft.held_by_live().max(surplus(1));
-        let wanted = match self.snapshots.pinned() {
-            Some(at) => wanted.min(at.index).max(surplus(limits::LOG_KEPT_FOR_SNAPSHOT_MAX)),
-            None => wanted,
-        };
-        let through = wanted.min(self.saved.applied.index);
-        let base = log.base().index;
+        let needs = [
+            (Some(self.raft.held_by_live()), 1),
+            (self.raft.held_by_followers(limits::LOG_KEPT_FOR_SILENT_TICKS), 0),
+            (
+                self.snapshots.pinned().map(|at| at.index),
+                limits::LOG_KEPT_FOR_SNAPSHOT_MAX,
+            ),
+        ];
+        let within_limit = |(held, extra): (Option<Index>, u64)| Some(held?.max(above(extra)));
+        needs
+            .into_iter()
+            .filter_map(within_limit)
+            .fold(self.applied.index, Index::min)
+    }
+
+    /// Removes the log entries that no follower needs, if their effects are saved here.
+    pub(super) fn compact(&mut self, effects: &mut Effects) {
+        let base = self.raft.log().base().index;
         let step = if base < self.checkpoints.cut {
             1
         } else {
-            compact_entries
+            self.keeping.compact_entries
         };
+        let through = self.unneeded().min(self.saved.applied.index);
         if through.0 >= base.0 + step {
             effects.compact = Some(self.raft.compact(through));
         }
@@ -124,7 +138,8 @@ impl Core {
         } = finished.end;
         assert!(at > self.applied, "a snapshot never goes back");
         self.raft.install(at, membership.clone());
-        self.machine = finished.machine;
+        let old = std::mem::replace(&mut self.machine, finished.machine);
+        self.snapshots.steps.push(Step::Discard(old));
         self.machine.advance(log_time, &mut Outbox::discarding());
         self.watches.restart(at);
         self.applied = at;

@@ -65,6 +65,10 @@ impl SnapshotTasks {
                 }
             }
             Step::Abandon => self.receiving = None,
+            Step::Discard(machine) => {
+                let free = Box::pin(async move { drop(machine) });
+                shared.spawn.spawn_blocking("kapu-snapshot-discard", free);
+            }
         }
     }
 
