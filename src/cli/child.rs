@@ -31,6 +31,7 @@ use crate::cli::signals::{Stop, received};
 use crate::clock::{Clock, SystemClock};
 use group::{Group, Groups};
 pub use helper::Lease;
+use helper::Message;
 use terminal::Terminal;
 
 /// How long to wait for the end of processes that were killed.
@@ -126,10 +127,17 @@ impl Child {
         self.groups.search();
     }
 
+    /// Tells the watcher all that it must know.
     fn tell_watcher(&self) {
-        let pipe = self.watcher.as_ref().and_then(|watcher| watcher.stdin.as_ref());
-        if let (Some(lease), Some(pipe)) = (self.lease, pipe) {
-            lease.tell(pipe);
+        let noted = self.groups.noted().iter().copied().map(Message::Note);
+        noted
+            .chain(self.lease.map(Message::Lease))
+            .for_each(|message| self.tell(message));
+    }
+
+    fn tell(&self, message: Message) {
+        if let Some(pipe) = self.watcher.as_ref().and_then(|watcher| watcher.stdin.as_ref()) {
+            message.tell(pipe);
         }
     }
 
@@ -238,12 +246,16 @@ impl Child {
             Stop::Hangup => self.groups.note_all(),
             Stop::Interrupt | Stop::Terminate => self.groups.search_all(),
         }
+        self.tell_watcher();
         self.groups.own.signal(stop.signal());
     }
 
     /// Records that the command has survived the signals that were forwarded so far.
     pub fn forget_hangups(&mut self) {
-        self.groups.forget_noted();
+        if !self.groups.noted().is_empty() {
+            self.groups.forget_noted();
+            self.tell(Message::Forget);
+        }
     }
 
     /// Sends `stop` to all processes of the command, waits until they have ended, and kills them after `grace`.

@@ -77,14 +77,15 @@ async fn work_in_another_group_ends_after_a_signal_has_ended_its_shell() {
     }
 }
 
-/// Symptom: a SIGHUP ended the parent of the work. A second SIGHUP, or the loss of the lock, then missed the work.
+/// Symptom: a SIGHUP ended the parent of the work. A second SIGHUP, the loss of the lock, or the watcher then missed
+/// the work.
 #[tokio::test]
 async fn work_in_another_session_ends_after_a_hangup_has_ended_its_parent() {
     let cluster = Cluster::start(1).await;
     let directory = tempfile::tempdir().expect("a temporary directory");
     let report = "echo $$ >> \"$0\"; exec sleep 600";
     let script = format!("trap 'trap - HUP; {report}' HUP; (setsid -w sh -c '{report}' \"$0\"; true) & wait");
-    for name in ["lost", "hangup"] {
+    for name in ["lost", "hangup", "killed"] {
         let file = directory.path().join(name);
         let mut command = cluster.at(&["lock", name, "--grace", "1h", "--", "sh", "-c", &script]);
         let mut lock = Process::start(command.arg(&file));
@@ -99,6 +100,7 @@ async fn work_in_another_session_ends_after_a_hangup_has_ended_its_parent() {
                     .status
                     .success()
             ),
+            "killed" => lock.signal(Signal::KILL),
             _ => lock.signal(Signal::HUP),
         }
         lock.exit().await;

@@ -94,6 +94,16 @@ impl Groups {
         self.noted = all.descendants;
     }
 
+    /// Notes a group that another process has found.
+    pub fn note(&mut self, group: Group) {
+        self.noted.extend((!self.noted.contains(&group)).then_some(group));
+    }
+
+    /// The noted groups.
+    pub fn noted(&self) -> &[Group] {
+        &self.noted
+    }
+
     /// Forgets the noted groups, because the command has survived the signal.
     pub fn forget_noted(&mut self) {
         self.noted.clear();

@@ -156,23 +156,42 @@ pub struct Lease {
     pub grace: Duration,
 }
 
-impl Lease {
-    const BYTES: usize = 16;
+/// What `kapu` tells the watcher.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Message {
+    /// Replaces the earlier lease.
+    Lease(Lease),
+    /// As [`Groups::note`]. The watcher cannot search for it: the signal may already have ended its parent.
+    Note(Group),
+    /// As [`Groups::forget_noted`].
+    Forget,
+}
 
-    /// Sends the lease to the watcher that reads from `pipe`. Errors are ignored: the pipe is full only if the watcher
-    /// is suspended.
+/// The kind of a message, and two numbers.
+type Encoded = [[u8; 8]; 3];
+
+impl Message {
+    /// Sends it to the watcher that reads from `pipe`. Errors are ignored: the pipe is full only if the watcher is
+    /// suspended.
     pub fn tell(self, pipe: impl AsFd) {
-        let numbers =
-            [self.until, self.grace].map(|time| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX).to_le_bytes());
-        let _ = rustix::io::write(pipe, numbers.as_flattened());
+        let nanoseconds = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+        let numbers = match self {
+            Self::Lease(Lease { until, grace }) => [0, nanoseconds(until), nanoseconds(grace)],
+            Self::Note(group) => [1, group.leader().as_raw_pid().unsigned_abs().into(), 0],
+            Self::Forget => [2, 0, 0],
+        };
+        let _ = rustix::io::write(pipe, numbers.map(u64::to_le_bytes).as_flattened());
     }
 
-    fn read(bytes: [u8; Self::BYTES]) -> Self {
-        let number = u128::from_le_bytes(bytes);
-        let time = |nanoseconds: u128| Duration::from_nanos((nanoseconds & u128::from(u64::MAX)) as u64);
-        Self {
-            until: time(number),
-            grace: time(number >> 64),
+    fn read(encoded: Encoded) -> Option<Self> {
+        match encoded.map(u64::from_le_bytes) {
+            [0, until, grace] => Some(Self::Lease(Lease {
+                until: Duration::from_nanos(until),
+                grace: Duration::from_nanos(grace),
+            })),
+            [1, leader, _] => Some(Self::Note(Group::new(Pid::from_raw(leader.try_into().ok()?)?))),
+            [2, ..] => Some(Self::Forget),
+            _ => None,
         }
     }
 }
@@ -189,10 +208,13 @@ fn wait_for_end(pipe: impl AsFd, groups: &mut Groups) -> Duration {
         let left = lease.map(|lease| lease.until.saturating_sub(SystemClock.now_with_suspend()));
         let timeout = left.and_then(|left| Timespec::try_from(left.min(SUSPEND_CHECK)).ok());
         let is_ready = poll(&mut [PollFd::new(&pipe, PollFlags::IN)], timeout.as_ref()).unwrap_or(0) > 0;
-        let mut bytes = [0; Lease::BYTES];
+        let mut encoded = Encoded::default();
         if is_ready {
-            match rustix::io::read(&pipe, &mut bytes) {
-                Ok(Lease::BYTES) => lease = Some(Lease::read(bytes)),
+            let read = rustix::io::read(&pipe, encoded.as_flattened_mut());
+            match read.map(|count| Message::read(encoded).filter(|_| count == size_of::<Encoded>())) {
+                Ok(Some(Message::Lease(new))) => lease = Some(new),
+                Ok(Some(Message::Note(group))) => groups.note(group),
+                Ok(Some(Message::Forget)) => groups.forget_noted(),
                 Err(Errno::INTR) => {}
                 _ => return Duration::from_millis(limits::ORPHAN_GRACE_MS),
             }
