@@ -40,7 +40,7 @@ fn missing_zones(view: &ClusterView) -> Option<String> {
     let (without, with): (Vec<_>, Vec<_>) = view.members().partition(|info| info.zone.is_empty());
     (!without.is_empty() && !with.is_empty()).then(|| {
         let nodes = list_nodes(without.iter().map(|info| &info.node));
-        format!("no zone is set for node {nodes}; each such node counts as a further zone, so restart it with --zone")
+        format!("no zone is set for node {nodes}; all nodes without a zone count as one more zone, so restart them with --zone")
     })
 }
 

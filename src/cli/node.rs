@@ -285,7 +285,7 @@ async fn await_moves(
                 .err()
                 .unwrap_or(error);
             let message = format!(
-                "node {node} still has {left} replicas: {why}. `kapu node list` shows whether the other nodes reply. The {what} \
+                "node {node} still has replicas ({left}): {why}. `kapu node list` shows whether the other nodes reply. The {what} \
                  continues; `kapu node keep {node}` cancels it"
             );
             return Err(Failure::new(Exit::Unreachable, message));
@@ -414,7 +414,7 @@ impl NodeList {
     fn advice(&self) -> Option<String> {
         let NodeRow { node, voter, .. } = self.nodes.iter().find(|row| row.voter > 0 && !row.live)?;
         Some(format!(
-            "node {node} does not reply, so {voter} partitions lack a replica. Restart it. If it is lost, other nodes take over after \
+            "node {node} does not reply, so partitions lack a replica ({voter}). Restart it. If it is lost, other nodes take over after \
              --replace-after, or at once with `kapu node remove {node}`"
         ))
     }
