@@ -138,7 +138,7 @@ pub const APPEND_BYTES_MAX: usize = 520 * 1024;
 /// The maximum number of append messages in flight to one follower.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 128;
 /// The maximum size of the entries in flight to one follower, including their overhead. It also limits how much a
-/// leader reads from the disk at once.
+/// leader reads from the disk for that follower in one turn.
 pub const APPEND_BYTES_IN_FLIGHT_MAX: usize = 8 * 1024 * 1024;
 /// The maximum size of uncommitted entries at a leader, in bytes. Above it, proposals are refused as overloaded.
 pub const UNCOMMITTED_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -147,7 +147,7 @@ pub const LOG_TAIL_BYTES_MAX: usize = 1024 * 1024;
 /// The maximum number of entries that a partition keeps for slow followers. A follower that needs older ones
 /// gets a snapshot.
 pub const LOG_ENTRIES_KEPT_MAX: u64 = 256 * 1024;
-/// Their maximum size in bytes. Both limits are added once more for each such amount of state in the partition.
+/// Their maximum size in bytes. Both limits are multiplied by 1 + (size of the partition's state / this size).
 pub const LOG_BYTES_KEPT_MAX: u64 = 64 * 1024 * 1024;
 /// The number of ticks for which a leader keeps a log of the size of its state for a follower that does not reply.
 pub const LOG_KEPT_FOR_SILENT_TICKS: u32 = 3000;

@@ -310,7 +310,7 @@ impl Raft {
 
     /// Updates the index up to which all replicas may compact their logs: the entries that all live followers have
     /// durably. A follower is live if it has replied within two election timeouts. Others may need a snapshot when they
-    /// return. Then the index falls again, so that they get the entries after that snapshot.
+    /// return. Then the index of the leader falls again, so that they get the entries after that snapshot.
     pub(super) fn note_held_by_live(&mut self) {
         if matches!(self.role, RoleState::Leader(_)) {
             let own = self.log.durable().min(self.log.commit());
@@ -319,8 +319,8 @@ impl Raft {
         }
     }
 
-    /// The last entry that all followers have durably, except those that have been silent for longer. `None` if there
-    /// is no such follower.
+    /// The last entry that all followers have durably, except those that are silent for more than `silent_ticks_max`.
+    /// `None` if there is no such follower.
     #[must_use]
     pub fn held_by_followers(&self, silent_ticks_max: u32) -> Option<Index> {
         let RoleState::Leader(leader) = &self.role else {

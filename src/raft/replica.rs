@@ -85,7 +85,7 @@ pub struct Raft {
     reported_role: Option<RoleChange>,
     pub(super) reads_confirmed: Vec<ReadState>,
     pub(super) reads_failed: Vec<u64>,
-    /// All live replicas have the entries up to here durably, as far as this replica knows.
+    /// All live replicas had the entries up to here durably. It falls only on a leader.
     pub(super) held_by_live: Index,
     pub(super) behind: Vec<NodeId>,
     pub(super) offered: Option<(NodeId, Position)>,

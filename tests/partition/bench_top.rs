@@ -25,7 +25,7 @@ const KEEPING: Keeping = Keeping {
     save_ticks: 100,
     compact_entries: 1024,
     log_entries_max: 2_000,
-    log_bytes_max: u64::MAX / 8,
+    log_bytes_max: 64 << 20,
     snapshot_bytes_max: 1,
     events_for: Duration::ZERO,
 };

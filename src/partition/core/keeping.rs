@@ -6,7 +6,6 @@
 use bytes::Bytes;
 
 use super::{Core, Effects};
-use crate::config::Keeping;
 use crate::limits;
 use crate::machine::{Answer, Outbox, Row};
 use crate::partition::event::Reply;
@@ -42,7 +41,7 @@ impl Core {
 
     /// Whether the next flush removes entries for a checkpoint.
     pub(super) fn can_cut_log(&self) -> bool {
-        self.raft.log().base().index < self.checkpoints.cut.min(self.raft.held_by_live())
+        self.raft.log().base().index < self.checkpoints.cut.min(self.removable())
     }
 
     pub(super) fn state_saved(&mut self, mark: StateMark) {
@@ -73,39 +72,25 @@ impl Core {
         effects.save = Some((mark, rows));
     }
 
-    /// The index up to which no follower needs the log, or may not expect it any more.
+    /// The last entry that may be removed: every follower has it, or is too far behind.
     ///
-    /// A snapshot costs more than a log of the same size. So each follower that has replied recently may be behind by
-    /// the size of the state, and a live one by the limit of the log in addition. The entries after an open snapshot
-    /// have a greater limit; otherwise its receiver would need a new snapshot.
-    fn unneeded(&self) -> Index {
-        let Keeping {
-            log_entries_max,
-            log_bytes_max,
-            ..
-        } = self.keeping;
-        let state_in_limits = self.machine.bytes() as u64 / limits::LOG_BYTES_KEPT_MAX;
-        let above = |extra: u64| {
-            let times = extra + state_in_limits;
-            let log = self.raft.log();
-            log.surplus(
-                log_entries_max.saturating_mul(times),
-                log_bytes_max.saturating_mul(times),
-            )
+    /// A snapshot costs more than a log of the same size, so all limits grow with the state. Only the leader knows of
+    /// silent followers and of snapshots.
+    fn removable(&self) -> Index {
+        let (log, keeping) = (self.raft.log(), self.keeping);
+        let for_state = self.machine.bytes() as u64 / keeping.log_bytes_max.max(1);
+        // Keeps the entries after `held`, up to a multiple of the limits.
+        let keep = |held: Option<Index>, times: u64| {
+            let entries_max = keeping.log_entries_max.saturating_mul(times);
+            let surplus = || log.surplus(entries_max, keeping.log_bytes_max.saturating_mul(times));
+            held.map_or(self.applied.index, |held| held.max(surplus()))
         };
-        let needs = [
-            (Some(self.raft.held_by_live()), 1),
-            (self.raft.held_by_followers(limits::LOG_KEPT_FOR_SILENT_TICKS), 0),
-            (
-                self.snapshots.pinned().map(|at| at.index),
-                limits::LOG_KEPT_FOR_SNAPSHOT_MAX,
-            ),
-        ];
-        let within_limit = |(held, extra): (Option<Index>, u64)| Some(held?.max(above(extra)));
-        needs
-            .into_iter()
-            .filter_map(within_limit)
-            .fold(self.applied.index, Index::min)
+        let held_by_recent = self.raft.held_by_followers(limits::LOG_KEPT_FOR_SILENT_TICKS);
+        let pinned = self.snapshots.pinned().map(|at| at.index);
+        let for_silent = keep(held_by_recent, for_state);
+        let for_live = keep(Some(self.raft.held_by_live()), for_state + 1);
+        let for_snapshot = keep(pinned, for_state + limits::LOG_KEPT_FOR_SNAPSHOT_MAX);
+        for_silent.min(for_live).min(for_snapshot)
     }
 
     /// Removes the log entries that no follower needs, if their effects are saved here.
@@ -116,7 +101,7 @@ impl Core {
         } else {
             self.keeping.compact_entries
         };
-        let through = self.unneeded().min(self.saved.applied.index);
+        let through = self.removable().min(self.saved.applied.index);
         if through.0 >= base.0 + step {
             effects.compact = Some(self.raft.compact(through));
         }
