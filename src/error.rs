@@ -29,11 +29,14 @@ pub struct NotLeader {
 
 impl NotLeader {
     fn describe(&self) -> String {
-        let Self { partition, leader, .. } = self;
-        match leader {
-            Some(hint) if hint.address.is_empty() => format!("partition {partition} is led by node {}", hint.node),
-            Some(hint) => format!("partition {partition} is led by node {} at {}", hint.node, hint.address),
-            None => format!("partition {partition} has no leader at the moment"),
+        let name = match self.partition {
+            PartitionId(number) if number > 0 && number == self.partitions => "the system partition".to_owned(),
+            partition => format!("partition {partition}"),
+        };
+        match &self.leader {
+            Some(hint) if hint.address.is_empty() => format!("{name} is led by node {}", hint.node),
+            Some(hint) => format!("{name} is led by node {} at {}", hint.node, hint.address),
+            None => format!("{name} has no leader at the moment"),
         }
     }
 }

@@ -30,6 +30,7 @@ pub fn needed_nodes(view: &ClusterView) -> Option<String> {
 pub fn about_placement(view: &ClusterView) -> Option<String> {
     let few_voters = few_voters(view).filter(|_| view.members().count() > 1);
     few_voters
+        .or_else(|| few_nodes(view))
         .or_else(|| low_replication(view))
         .or_else(|| missing_zones(view))
         .or_else(|| zones(view))
@@ -55,7 +56,8 @@ pub fn zones(view: &ClusterView) -> Option<String> {
     let partitions = name_partitions(view, needs_one_zone)?;
     (zones.values().min() != zones.values().max()).then(|| {
         format!(
-            "{partitions} would stop if one zone failed; to survive that, use nodes in three zones that are not drained"
+            "{partitions} would stop if one zone failed; to survive that, no zone may have half of the voters. Add or start nodes \
+         in further zones, or wait until the replicas have moved"
         )
     })
 }
@@ -65,7 +67,15 @@ pub fn few_voters(view: &ClusterView) -> Option<String> {
     let needed = (view.statuses().next()?.replication as usize).min(TOLERANT_VOTERS_MIN);
     let partitions = name_partitions(view, |replica| replica.membership.voters().count() < needed)?;
     Some(format!(
-        "the next failure stops {partitions} with fewer than {needed} voters; start the missing nodes, or add new ones"
+        "fewer than {needed} voters in {partitions}, so one more failure can stop locks; start the missing nodes, or add new ones"
+    ))
+}
+
+/// Warns if a cluster survives one failure, but fewer than its replication promises.
+pub fn few_nodes(view: &ClusterView) -> Option<String> {
+    let (replication, nodes) = (view.statuses().next()?.replication as usize, view.members().count());
+    (TOLERANT_VOTERS_MIN..replication).contains(&nodes).then(|| format!(
+        "the replication is {replication}, but there are only {nodes} nodes, so the partitions have fewer replicas; add nodes, or lower --replication"
     ))
 }
 
@@ -237,6 +247,16 @@ mod tests {
     }
 
     #[test]
+    fn fewer_nodes_than_replicas_get_a_warning() {
+        let warns = [3, 5].map(|replication| {
+            let mut status = status(1, &[(Role::Leader, 1)]);
+            status.replication = replication;
+            few_nodes(&ClusterView::of(vec![("h1:1".to_owned(), Ok(status))])).is_some()
+        });
+        assert_eq!(warns, [false, true]);
+    }
+
+    #[test]
     fn two_voters_get_a_warning() {
         let warns = [2, 3].map(|voters| {
             let mut status = status(1, &[(Role::Leader, 1)]);
@@ -248,7 +268,7 @@ mod tests {
                 ..status.partitions[0].clone()
             });
             let warning = few_voters(&ClusterView::of(vec![("h1:1".to_owned(), Ok(status))]));
-            warning.map(|warning| warning.contains("stops 1 partition with"))
+            warning.map(|warning| warning.contains("voters in 1 partition,"))
         });
         assert_eq!(warns, [Some(true), None]);
     }

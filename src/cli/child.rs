@@ -250,8 +250,8 @@ impl Child {
         self.groups.own.signal(stop.signal());
     }
 
-    /// Records that the command has survived the signals that were forwarded so far.
-    pub fn forget_hangups(&mut self) {
+    /// Forgets the groups that were noted at a SIGHUP, because the command has survived it.
+    pub fn forget_noted_groups(&mut self) {
         if !self.groups.noted().is_empty() {
             self.groups.forget_noted();
             self.tell(Message::Forget);

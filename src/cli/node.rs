@@ -229,6 +229,7 @@ async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Dura
     // A node may have died during the removal.
     let view = look(&client, PROGRESS_EVERY).await.completed(&client).await;
     advice::few_voters(&view)
+        .or_else(|| advice::few_nodes(&view))
         .or_else(|| advice::zones(&view))
         .iter()
         .for_each(note);
@@ -285,7 +286,7 @@ async fn await_moves(
                 .err()
                 .unwrap_or(error);
             let message = format!(
-                "node {node} still has replicas ({left}): {why}. `kapu node list` shows whether the other nodes reply. The {what} \
+                "replicas left on node {node}: {left}; {why}. `kapu node list` shows whether the other nodes reply. The {what} \
                  continues; `kapu node keep {node}` cancels it"
             );
             return Err(Failure::new(Exit::Unreachable, message));
@@ -392,7 +393,18 @@ impl NodeList {
                 }
             }
         }
+        let lacks_system = view.system().is_some_and(|system| view.leader(system).is_none());
         for info in view.members() {
+            // A node without replicas is a member only of the system partition.
+            if lacks_system {
+                rows.entry(info.node).or_insert_with(|| NodeRow {
+                    node: info.node.0,
+                    peer_address: info.peer_address.clone(),
+                    priority: info.priority,
+                    live: view.statuses().any(|status| status.node_id == info.node),
+                    ..NodeRow::default()
+                });
+            }
             if let Some(row) = rows.get_mut(&info.node) {
                 (row.leaving, row.draining) = (info.is_leaving, info.is_draining);
                 // No leader reports these replicas, and an operator must not think that the node is empty.
@@ -414,7 +426,7 @@ impl NodeList {
     fn advice(&self) -> Option<String> {
         let NodeRow { node, voter, .. } = self.nodes.iter().find(|row| row.voter > 0 && !row.live)?;
         Some(format!(
-            "node {node} does not reply, so partitions lack a replica ({voter}). Restart it. If it is lost, other nodes take over after \
+            "node {node} does not reply; missing replicas: {voter}. Restart it. If it is lost, other nodes take over after \
              --replace-after, or at once with `kapu node remove {node}`"
         ))
     }

@@ -228,7 +228,7 @@ async fn search(
             }
             let why = format!(
                 "this node was restored or recovered, but {rival} runs at {address}, and both may grant the same locks. Keep the cluster \
-                 that your clients have used last, and stop the other one. When you are sure, add its machines with empty data directories and --join. Only if no client can ever reach both: \
+                 that your clients have used last, and stop the other one. When you no longer need its data, add its machines with empty data directories and --join. Only if no client can ever reach both: \
                  block the other cluster at the peer port of this node, delete the file {}, and start this node again",
                 file.display()
             );

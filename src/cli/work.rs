@@ -140,7 +140,7 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
         warn(guards, &mut warned);
         child.track_groups();
         if SystemClock.now() >= signal_until {
-            child.forget_hangups();
+            child.forget_noted_groups();
         }
         let left = guards.expires_in();
         let until = SystemClock.now_with_suspend() + left;

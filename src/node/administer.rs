@@ -139,7 +139,7 @@ impl NodeHandle {
         let map = self.read_map().await?;
         if map.takes_replicas(node) {
             return Err(AdminError::Refused(format!(
-                "the draining of node {node} was cancelled"
+                "node {node} is not being drained; the draining was cancelled or never began"
             )));
         }
         Ok(map

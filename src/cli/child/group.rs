@@ -85,7 +85,7 @@ impl Groups {
         self.search_for(|_| true);
     }
 
-    /// Notes the groups in other sessions. They count only if [`Groups::signal`] follows soon.
+    /// Notes the groups in other sessions. [`Groups::signal`] includes them, until [`Groups::forget_noted`].
     pub fn note_all(&mut self) {
         self.search();
         let mut all = self.clone();

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  kapu ─┬─ launcher   leads a new process group and stops itself ──(SIGCONT)──▶ becomes the command
-//!        └─ watcher    reads the end of the lease from `kapu`; ends that group when the lease or the pipe ends
+//!        └─ watcher    reads the lease and further groups from `kapu`; ends them when the lease or the pipe ends
 //! ```
 //!
 //! The launcher waits until the watcher runs, so the command never runs without a watcher. However `kapu` dies, the

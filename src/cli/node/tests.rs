@@ -44,11 +44,24 @@ NODE         PEER ADDRESS  ZONE  PRIORITY  VOTER OF  MOVING  LEADS  REQUESTS/S  
     assert_eq!(NodeList::of(&view()).text(), expected);
 }
 
+/// Symptom: during an outage, a dead node without replicas looked as if it was removed.
+#[test]
+fn all_members_are_listed_while_the_system_partition_has_no_leader() {
+    let mut one = status(1, &[(Role::Follower, 2)]);
+    one.system = Some(crate::status::PartitionStatus {
+        partition: PartitionId(1),
+        ..one.partitions[0].clone()
+    });
+    let list = NodeList::of(&ClusterView::of(vec![("h1:1".into(), Ok(one))]));
+    let rows = Vec::from_iter(list.nodes.iter().map(|row| (row.node, row.live)));
+    assert_eq!(rows, [(1, true), (2, false), (3, false)]);
+}
+
 #[test]
 fn the_list_names_a_dead_voter() {
     let mut list = NodeList::of(&view());
     let why = list.advice().unwrap();
-    assert!(why.starts_with("node 2 does not reply, so 2 partitions"), "{why}");
+    assert!(why.starts_with("node 2 does not reply; missing replicas: 2."), "{why}");
     list.nodes[1].live = true;
     assert_eq!(list.advice(), None);
 }
