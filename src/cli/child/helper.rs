@@ -161,9 +161,9 @@ pub struct Lease {
 pub enum Message {
     /// Replaces the earlier lease.
     Lease(Lease),
-    /// As [`Groups::note`]. The watcher cannot search for it: the signal may already have ended its parent.
+    /// A group that existed at a SIGHUP. The watcher cannot search for it: the signal may already have ended its parent.
     Note(Group),
-    /// As [`Groups::forget_noted`].
+    /// The command has survived the signal, so those groups no longer count.
     Forget,
 }
 
