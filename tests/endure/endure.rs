@@ -66,6 +66,15 @@ impl Args {
     const fn phase(&self) -> Duration {
         Duration::from_secs(self.seconds)
     }
+
+    /// Three nodes. Two more get a replica of each partition, even if there is only one.
+    async fn growing_cluster(&self) -> harness::Cluster {
+        let mut cluster = harness::Cluster::planned(3, self.partitions);
+        cluster.flags = vec!["--replication", "5"];
+        cluster.start_all();
+        cluster.ready().await;
+        cluster
+    }
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]

@@ -31,7 +31,7 @@ pub const NEVER: u64 = u64::MAX;
 
 pub async fn run(args: &Args) {
     let mut phases = Phases::of("locks");
-    let mut cluster = Cluster::start_with(3, args.partitions).await;
+    let mut cluster = args.growing_cluster().await;
     let client = cluster.client().await;
     phases.sizes(&cluster, "0 locks");
     let began = SystemClock.now();

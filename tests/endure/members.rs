@@ -13,7 +13,7 @@ const HOLD_EVERY: u64 = 100;
 
 pub async fn run(args: &Args) {
     let mut phases = Phases::of("members");
-    let mut cluster = Cluster::start_with(3, args.partitions).await;
+    let mut cluster = args.growing_cluster().await;
     let (client, ledger) = (cluster.client().await, Ledger::new(args.partitions));
     let load = Load::start_holding(&client, &ledger, args.workers, HOLD_EVERY);
     load.make_progress().await;
