@@ -10,7 +10,7 @@ use crate::types::{NodeId, list_nodes};
 /// Names the nodes without a reply that partitions need to elect a leader.
 pub fn needed_nodes(view: &ClusterView) -> Option<String> {
     let is_down = |info: &NodeInfo| view.statuses().all(|status| status.node_id != info.node);
-    let lacks_system = view.system().is_some_and(|system| view.leader(system).is_none());
+    let lacks_system = view.lacks_system_leader();
     let votes_on_map = |node| {
         view.statuses()
             .flat_map(|status| &status.system)

@@ -393,7 +393,7 @@ impl NodeList {
                 }
             }
         }
-        let lacks_system = view.system().is_some_and(|system| view.leader(system).is_none());
+        let lacks_system = view.lacks_system_leader();
         for info in view.members() {
             // A node without replicas is a member only of the system partition.
             if lacks_system {

@@ -277,6 +277,11 @@ impl ClusterView {
             .filter(|(node, replica)| replica.role == Role::Leader && self.leader(replica.partition) == Some(*node))
     }
 
+    /// Whether the system partition is known, but has no leader.
+    pub fn lacks_system_leader(&self) -> bool {
+        self.system().is_some_and(|system| self.leader(system).is_none())
+    }
+
     /// The members according to the newest cluster map.
     pub fn members(&self) -> impl Iterator<Item = &NodeInfo> {
         self.statuses()
