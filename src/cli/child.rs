@@ -119,7 +119,7 @@ impl Child {
     /// even if this process is suspended.
     pub fn allow(&mut self, lease: Lease) {
         self.lease = Some(lease);
-        self.tell_watcher();
+        self.tell(Message::Lease(lease));
     }
 
     /// Follows the groups that the command starts. Call this at least once a second.
@@ -241,16 +241,18 @@ impl Child {
 
     /// Sends a signal that `kapu` received to the command.
     pub fn forward(&mut self, stop: Stop) {
+        // The watcher learns only of noted groups.
+        self.groups.note_all();
         match stop {
-            // It may only ask for a reload.
-            Stop::Hangup => self.groups.note_all(),
+            // It may only ask for a reload, so the groups are not kept for good.
+            Stop::Hangup => {}
             Stop::Interrupt | Stop::Terminate => self.groups.search_all(),
         }
         self.tell_watcher();
         self.groups.own.signal(stop.signal());
     }
 
-    /// Forgets the groups that were noted at a SIGHUP, because the command has survived it.
+    /// Forgets the groups that were noted at a signal, because the command has survived it.
     pub fn forget_noted_groups(&mut self) {
         if !self.groups.noted().is_empty() {
             self.groups.forget_noted();

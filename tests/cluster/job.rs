@@ -84,13 +84,18 @@ async fn work_in_another_session_ends_after_a_hangup_has_ended_its_parent() {
     let cluster = Cluster::start(1).await;
     let directory = tempfile::tempdir().expect("a temporary directory");
     let report = "echo $$ >> \"$0\"; exec sleep 600";
-    let script = format!("trap 'trap - HUP; {report}' HUP; (setsid -w sh -c '{report}' \"$0\"; true) & wait");
-    for name in ["lost", "hangup", "killed"] {
+    let script = format!("trap 'trap - HUP; {report}' HUP TERM; (setsid -w sh -c '{report}' \"$0\"; true) & wait");
+    for name in ["lost", "hangup", "killed", "terminated"] {
         let file = directory.path().join(name);
         let mut command = cluster.at(&["lock", name, "--grace", "1h", "--", "sh", "-c", &script]);
         let mut lock = Process::start(command.arg(&file));
         pids(&file, 1).await;
-        lock.signal(Signal::HUP);
+        let first = if name == "terminated" {
+            Signal::TERM
+        } else {
+            Signal::HUP
+        };
+        lock.signal(first);
         let pids = pids(&file, 2).await;
         match name {
             "lost" => assert!(
@@ -100,7 +105,7 @@ async fn work_in_another_session_ends_after_a_hangup_has_ended_its_parent() {
                     .status
                     .success()
             ),
-            "killed" => lock.signal(Signal::KILL),
+            "killed" | "terminated" => lock.signal(Signal::KILL),
             _ => lock.signal(Signal::HUP),
         }
         lock.exit().await;

@@ -161,7 +161,7 @@ pub struct Lease {
 pub enum Message {
     /// Replaces the earlier lease.
     Lease(Lease),
-    /// A group that existed at a SIGHUP. The watcher cannot find it if the signal has ended its parent.
+    /// A group that existed at a signal. The watcher cannot find it if the signal has ended its parent.
     Note(Group),
     /// The command has survived the signal, so those groups no longer count.
     Forget,
