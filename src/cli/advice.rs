@@ -30,10 +30,10 @@ pub fn needed_nodes(view: &ClusterView) -> Option<String> {
 pub fn about_placement(view: &ClusterView) -> Option<String> {
     let few_voters = few_voters(view).filter(|_| view.members().count() > 1);
     few_voters
-        .or_else(|| few_nodes(view))
         .or_else(|| low_replication(view))
         .or_else(|| missing_zones(view))
         .or_else(|| zones(view))
+        .or_else(|| few_nodes(view))
 }
 
 /// Names the nodes without a zone, if others have one.

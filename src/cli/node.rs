@@ -229,8 +229,8 @@ async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Dura
     // A node may have died during the removal.
     let view = look(&client, PROGRESS_EVERY).await.completed(&client).await;
     advice::few_voters(&view)
-        .or_else(|| advice::few_nodes(&view))
         .or_else(|| advice::zones(&view))
+        .or_else(|| advice::few_nodes(&view))
         .iter()
         .for_each(note);
     Ok(Exit::Yes)
