@@ -19,7 +19,7 @@ use super::accepted::describe_unconfirmed;
 use super::gate::{Announcement, Phase};
 use super::queue::{PeerQueue, frame_length};
 use super::{Gate, OwnNode};
-use crate::env::{Clock, Env, FrameSink, NetworkError, Refusal, RefusalReason};
+use crate::env::{Env, FrameSink, NetworkError, Refusal, RefusalReason};
 use crate::hlc::{Hlc, SharedHybridClock};
 use crate::limits;
 use crate::raft::Message;
@@ -183,18 +183,6 @@ enum Reach {
     Refused(Refusal),
 }
 
-/// Completes when an empty frame must be sent.
-async fn greeting_due(announcements: &mut watch::Receiver<Announcement>, clock: &dyn Clock) {
-    let is_open = announcements.borrow().phase == Phase::Open;
-    let pause = if is_open { ALIVE_EVERY } else { GREETING_EVERY };
-    tokio::select! {
-        biased;
-        // The sender of announcements exists as long as the gate, of which this task has a clone.
-        _ = announcements.changed() => {}
-        () = clock.sleep(pause) => {}
-    }
-}
-
 struct Sender {
     env: Env,
     header: FrameHeader,
@@ -304,20 +292,34 @@ impl Sender {
             return error;
         }
         let mut taken = Vec::new();
+        let mut last_sent = self.env.clock.now();
+        // One timer serves many frames: it is set again only after it has ended.
+        let mut timer = self.env.clock.sleep(self.silence_max());
         loop {
             let sent = tokio::select! {
                 biased;
                 error = sink.ended() => Err(error),
                 () = self.queue.take(&mut taken) => self.send_frames(&mut *sink, &taken).await,
-                () = greeting_due(&mut self.announcements, &*self.env.clock) => self.send_frame(&mut *sink, &[]).await,
+                // The sender of announcements exists as long as the gate, of which this task has a clone.
+                _ = self.announcements.changed() => self.send_frame(&mut *sink, &[]).await,
+                () = &mut timer => {
+                    let left = (last_sent + self.silence_max()).saturating_sub(self.env.clock.now());
+                    if !left.is_zero() {
+                        timer = self.env.clock.sleep(left);
+                        continue;
+                    }
+                    timer = self.env.clock.sleep(self.silence_max());
+                    self.send_frame(&mut *sink, &[]).await
+                }
             };
+            last_sent = self.env.clock.now();
             let was_refused = matches!(sent, Err(NetworkError::Refused { .. }));
             // An open stream proves nothing: the peer may hang, or another program may listen at this address.
             let is_confirmed = self.gate.frames().last_by(self.header.to) >= first;
             if !was_refused && is_confirmed {
                 self.note_reachable();
             }
-            if !was_refused && self.env.clock.now().saturating_sub(start) >= BACKOFF_MAX {
+            if !was_refused && last_sent.saturating_sub(start) >= BACKOFF_MAX {
                 self.backoff = BACKOFF_MIN;
                 self.header.earlier.clear();
                 self.gate.connected(self.header.to);
@@ -326,7 +328,7 @@ impl Sender {
                     self.shared_since = None;
                     self.gate.accepted(self.header.to);
                 }
-                if is_confirmed || self.env.clock.now().saturating_sub(start) >= UNCONFIRMED_MAX {
+                if is_confirmed || last_sent.saturating_sub(start) >= UNCONFIRMED_MAX {
                     self.note_unconfirmed(!is_confirmed);
                 }
             }
@@ -334,6 +336,14 @@ impl Sender {
                 return error;
             }
             taken.clear();
+        }
+    }
+
+    /// After this time without a frame, an empty one must be sent.
+    fn silence_max(&self) -> Duration {
+        match self.announcements.borrow().phase {
+            Phase::Open => ALIVE_EVERY,
+            _ => GREETING_EVERY,
         }
     }
 

@@ -151,6 +151,18 @@ async fn several_rounds() {
     }
 }
 
+#[tokio::test]
+async fn an_empty_frame_is_sent_only_after_a_silence() {
+    let (sink, _frames) = sink(1, unreachable());
+    let clock = Arc::<NoTime>::default();
+    let (_peers, gate, _told, _dials) = start_at(&["a"], Arc::clone(&clock) as Arc<dyn Clock>, vec![Ok(sink)]);
+    for seconds in 0..3 {
+        clock.0.store(seconds, Ordering::Relaxed);
+        several_rounds().await;
+        assert_eq!(gate.frames().sent(), seconds + 1);
+    }
+}
+
 /// Node 2 reports that it has accepted this frame of node 1.
 fn confirm(gate: &Gate, sequence: u64) {
     let incarnation = own(1).node.incarnation;
@@ -171,6 +183,7 @@ async fn a_suspended_node_continues_only_after_the_peer_has_accepted_its_frames(
     several_rounds().await;
     assert!(!gate.is_open(), "silence is not acceptance");
     confirm(&gate, 1);
+    clock.0.store(3, Ordering::Relaxed);
     several_rounds().await;
     assert!(gate.is_open());
 }
@@ -189,6 +202,7 @@ async fn a_node_that_receives_nothing_from_a_peer_reports_it() {
         assert_eq!(gate.frames().unconfirmed(), expected);
     }
     confirm(&gate, 1);
+    clock.0.store(6, Ordering::Relaxed);
     several_rounds().await;
     assert_eq!(gate.frames().unconfirmed(), []);
 }
@@ -242,7 +256,7 @@ async fn a_confirmation_at_an_earlier_address_does_not_count() {
     let script = vec![Ok(first), Ok(second)];
     let (peers, gate, _told, _dials) = start_at(&["a"], Arc::clone(&clock) as Arc<dyn Clock>, script);
     several_rounds().await;
-    confirm(&gate, 3);
+    confirm(&gate, 1);
     peers.set(&BTreeMap::from([(NodeId(2), vec!["b".to_owned(), "a".to_owned()])]));
     several_rounds().await;
     clock.0.store(60, Ordering::Relaxed);
