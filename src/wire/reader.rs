@@ -67,12 +67,17 @@ impl<'a> Fields<'a> {
         (!self.rest.is_empty()).then(|| self.varint()).transpose()
     }
 
+    #[inline(always)]
     fn varint(&mut self) -> Result<u64, DecodeError> {
         // Most numbers have one byte.
         if let [byte @ ..0x80, rest @ ..] = self.rest {
             self.rest = rest;
             return Ok((*byte).into());
         }
+        self.long_varint()
+    }
+
+    fn long_varint(&mut self) -> Result<u64, DecodeError> {
         let mut value = 0_u64;
         for shift in (0..64).step_by(7) {
             let (&byte, rest) = self.rest.split_first().ok_or(DecodeError::Malformed("truncated"))?;
