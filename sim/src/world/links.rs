@@ -2,10 +2,9 @@
 //!
 //! It can lose, duplicate, reorder, delay or cut datagrams.
 //!
-//! Each direction of a link has its own random stream, so that more traffic on one link does not change another. One
-//! task delivers all datagrams in the order of their arrival times. madsim's own `Endpoint` is not used: it delays
-//! every datagram by a millisecond at each end, and delivers only one datagram per millisecond to a receiver, unlike
-//! real networks.
+//! Each direction of a link has its own random stream, so that more traffic on one link does not change another. A
+//! timer delivers each datagram. madsim's own `Endpoint` is not used: it delays every datagram by a millisecond at each
+//! end, and delivers only one datagram per millisecond to a receiver, unlike real networks.
 //!
 //! The links do not read the content of datagrams. There are no connections: a datagram to an address without a
 //! listener is lost without an error.
@@ -18,9 +17,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::RngExt;
 use rand::rngs::StdRng;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 
-use super::{true_ns, true_sleep, true_time};
+use super::{after, true_ns, true_time};
 use crate::trace::{Trace, source_of_client};
 
 /// Minimum latency.
@@ -89,8 +88,6 @@ struct Inner {
     seed: u64,
     trace: Trace,
     state: Mutex<State>,
-    /// Notified when a datagram arrives earlier than the next known one.
-    earlier: Notify,
 }
 
 #[derive(Default)]
@@ -100,9 +97,6 @@ struct State {
     /// The places without new connections, once for each fault.
     refusing: Vec<Place>,
     ports: BTreeMap<SocketAddr, Bound>,
-    /// Sorted by arrival time, then in the order of sending.
-    under_way: BTreeMap<(Duration, u64), Datagram>,
-    sent: u64,
     bound: u64,
     carried: Carried,
 }
@@ -120,24 +114,15 @@ struct Bound {
     inbox: mpsc::Sender<(SocketAddr, Bytes)>,
 }
 
-struct Datagram {
-    from: SocketAddr,
-    to: SocketAddr,
-    bytes: Bytes,
-}
-
 impl Links {
-    /// Creates the links and starts the task that delivers datagrams. Faults are drawn from `seed`.
+    /// Creates the links. Faults are drawn from `seed`.
     #[must_use]
     pub fn new(seed: u64, trace: Trace) -> Self {
-        let links = Self(Arc::new(Inner {
+        Self(Arc::new(Inner {
             seed,
             trace,
             state: Mutex::default(),
-            earlier: Notify::new(),
-        }));
-        madsim::task::spawn(carry(links.clone()));
-        links
+        }))
     }
 
     /// Binds an address. If another port has it, that port loses it.
@@ -264,15 +249,17 @@ impl Links {
     }
 
     fn send(&self, port: &Socket, to: SocketAddr, bytes: Bytes) {
-        let Some(now) = true_time() else { return };
+        if true_time().is_none() {
+            return;
+        }
         let mut state = self.lock();
         let Some(from) = state.owner(port) else { return };
         self.0.trace.note(true_ns(), "send", number(from), &bytes);
-        let first = state.under_way.first_key_value().map(|((at, _), _)| *at);
-        state.dispatch(self.0.seed, now, (from, port.address), to, bytes);
-        let next = state.under_way.first_key_value().map(|((at, _), _)| *at);
-        if next != first {
-            self.0.earlier.notify_one();
+        let latencies = state.draw_latencies(self.0.seed, from, to);
+        drop(state);
+        for latency in latencies.into_iter().flatten() {
+            let (links, from, bytes) = (self.clone(), port.address, bytes.clone());
+            after(latency, move || links.lock().deliver(from, to, bytes));
         }
     }
 }
@@ -292,18 +279,11 @@ impl State {
         (bound.number == port.number).then_some(bound.place)
     }
 
-    /// Draws the faults of a datagram, and schedules its delivery, once or twice.
-    fn dispatch(
-        &mut self,
-        seed: u64,
-        now: Duration,
-        (from, address): (Place, SocketAddr),
-        to: SocketAddr,
-        bytes: Bytes,
-    ) {
+    /// Draws the faults of a datagram. It arrives once after each latency: never, once or twice.
+    fn draw_latencies(&mut self, seed: u64, from: Place, to: SocketAddr) -> [Option<Duration>; 2] {
         self.carried.sent += 1;
         let Some(receiver) = self.ports.get(&to).map(|bound| bound.place) else {
-            return;
+            return [None; 2];
         };
         let rates = self.current_loss_rates();
         let pair = self.pair(seed, from, receiver);
@@ -319,9 +299,9 @@ impl State {
                 reordered += 1;
                 micros += rng.random_range(0..=REORDER_US_MAX);
             }
-            now + delay + Duration::from_micros(micros)
+            delay + Duration::from_micros(micros)
         };
-        let arrivals = [latency(&mut pair.rng), latency(&mut pair.rng)];
+        let (first, second) = (latency(&mut pair.rng), latency(&mut pair.rng));
         self.carried.reordered += reordered;
         if cut {
             self.carried.cut += 1;
@@ -329,12 +309,9 @@ impl State {
             self.carried.lost += 1;
         } else {
             self.carried.duplicated += u64::from(duplicated);
-            for at in arrivals.into_iter().take(1 + usize::from(duplicated)) {
-                self.sent += 1;
-                let (from, bytes) = (address, bytes.clone());
-                self.under_way.insert((at, self.sent), Datagram { from, to, bytes });
-            }
+            return [Some(first), duplicated.then_some(second)];
         }
+        [None; 2]
     }
 
     fn current_loss_rates(&self) -> LossRates {
@@ -346,18 +323,10 @@ impl State {
         }
     }
 
-    /// Delivers everything that has arrived, and returns the next arrival time.
-    fn deliver(&mut self, now: Duration) -> Option<Duration> {
-        while let Some(next) = self.under_way.first_entry() {
-            if next.key().0 > now {
-                return Some(next.key().0);
-            }
-            let Datagram { from, to, bytes } = next.remove();
-            // If no port has the address or its queue is full, the datagram is lost.
-            let delivered = self.ports.get(&to).map(|port| port.inbox.try_send((from, bytes)));
-            self.carried.delivered += u64::from(matches!(delivered, Some(Ok(()))));
-        }
-        None
+    /// Delivers a datagram. If no port has the address or its queue is full, it is lost.
+    fn deliver(&mut self, from: SocketAddr, to: SocketAddr, bytes: Bytes) {
+        let delivered = self.ports.get(&to).map(|port| port.inbox.try_send((from, bytes)));
+        self.carried.delivered += u64::from(matches!(delivered, Some(Ok(()))));
     }
 }
 
@@ -372,23 +341,6 @@ const fn number(place: Place) -> u64 {
     match place {
         Place::Node(node) => node,
         Place::Client(client) => source_of_client(client),
-    }
-}
-
-/// The task that delivers all datagrams.
-async fn carry(links: Links) {
-    loop {
-        let now = true_time().expect("a task runs inside of the run");
-        let next = links.lock().deliver(now);
-        let earlier = links.0.earlier.notified();
-        match next {
-            None => earlier.await,
-            Some(at) => tokio::select! {
-                biased;
-                () = true_sleep(at.saturating_sub(now)) => {}
-                () = earlier => {}
-            },
-        }
     }
 }
 
