@@ -32,7 +32,7 @@ pub struct Page<'r> {
     pub report: &'r Report,
     /// The command that repeats the run.
     pub command: &'r str,
-    /// All lines of the trace.
+    /// The lines of the trace that a page can show.
     pub trace: &'r [Line],
     /// The evidence for the checkers.
     pub evidence: &'r Evidence,

@@ -3,7 +3,7 @@
 //! Two runs of a seed are identical if their hashes are equal. The trace contains frames, disk operations, replicas,
 //! requests, replies and faults. Each event enters the hash with its true time, its node or client, and a hash of its
 //! bytes. The file has one JSON object per line, so that two files can be compared line by line. Only the watchdog
-//! reads the trace during a run. The page of a run needs all lines, so they can also be kept in memory.
+//! reads the trace during a run. The lines that the page of a run shows can also be kept in memory.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -67,12 +67,12 @@ impl Trace {
         }))))
     }
 
-    /// Keeps all further lines in memory, for [`Trace::kept`].
+    /// Keeps the further lines that a page shows in memory, for [`Trace::kept`].
     pub fn keep(&self) {
         self.lock().kept = Some(Vec::new());
     }
 
-    /// All lines since [`Trace::keep`], in the order in which they happened.
+    /// The kept lines since [`Trace::keep`], in the order in which they happened.
     #[must_use]
     pub fn kept(&self) -> Vec<Line> {
         self.lock().kept.clone().unwrap_or_default()
@@ -179,7 +179,7 @@ impl State {
             // Errors are reported when the file is flushed at the end.
             drop(writeln!(file, "{}", line.json()));
         }
-        if let Some(kept) = &mut self.kept {
+        if let Some(kept) = self.kept.as_mut().filter(|_| line.is_shown()) {
             kept.push(line.clone());
         }
         self.last.push_back(line);
@@ -199,6 +199,15 @@ pub fn words<const N: usize>(numbers: [u64; N]) -> [[u8; 8]; N] {
 }
 
 impl Line {
+    /// Whether a page can show this line. Most lines are those of the kinds that it does not show.
+    fn is_shown(&self) -> bool {
+        match self.kind {
+            "send" => self.source >= source_of_client(0),
+            "sync" | "applied" => false,
+            _ => true,
+        }
+    }
+
     /// The line in the file.
     #[must_use]
     pub fn json(&self) -> String {

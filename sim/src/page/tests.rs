@@ -75,7 +75,7 @@ fn a_pause_ends_with_the_faults_and_a_removed_node_stays_off() {
         (5, "recovery", 0, ""),
         (6, "ended", 1, "it was removed"),
         (8, "crash", 1, ""),
-        (9, "send", 2, ""),
+        (9, "replica", 2, ""),
     ];
     assert_eq!(
         bars(&data(&observed(vec![]), &events), "node 1"),
