@@ -23,11 +23,13 @@ impl Owners {
         Self { locks_max, held }
     }
 
-    /// Updates the numbers after holds have begun or ended.
+    /// Updates the numbers after holds have begun or ended. It takes the mutex for each change: a replaced state has
+    /// millions of them, and all event loops of the node need this mutex.
     pub fn count(&self, changes: impl IntoIterator<Item = (Owner, Change)>) {
-        let mut held = self.lock();
         for (owner, change) in changes {
-            let count = held.entry(owner.clone()).or_default();
+            let key = owner.clone();
+            let mut held = self.lock();
+            let count = held.entry(key).or_default();
             match change {
                 Change::Began => *count += 1,
                 Change::Ended => *count -= 1,
@@ -68,5 +70,19 @@ pub struct Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         self.owners.count([(self.owner.clone(), Change::Ended)]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Symptom: while another thread freed a large old state, the event loops waited for the mutex.
+    #[test]
+    fn the_mutex_is_free_between_two_changes() {
+        let (owners, owner) = (Owners::new(2), Owner::new(b"a").unwrap());
+        let changes = std::iter::repeat_n((owner.clone(), Change::Began), 2);
+        owners.count(changes.inspect(|_| assert!(owners.held.try_lock().is_ok())));
+        assert_eq!(owners.reserve(&owner).err(), Some(Full::Owner(2)));
     }
 }
