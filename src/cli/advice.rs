@@ -36,9 +36,10 @@ pub fn about_placement(view: &ClusterView) -> Option<String> {
         .or_else(|| few_nodes(view))
 }
 
-/// Names the nodes without a zone, if others have one.
+/// Names the nodes without a zone, if others have one. Drained nodes have no replicas, so their zones do not matter.
 fn missing_zones(view: &ClusterView) -> Option<String> {
-    let (without, with): (Vec<_>, Vec<_>) = view.members().partition(|info| info.zone.is_empty());
+    let used = view.members().filter(|info| !info.is_drained());
+    let (without, with): (Vec<_>, Vec<_>) = used.partition(|info| info.zone.is_empty());
     (!without.is_empty() && !with.is_empty()).then(|| {
         let nodes = list_nodes(without.iter().map(|info| &info.node));
         format!("no zone is set for node {nodes}; all nodes without a zone count as one more zone, so restart them with --zone")
@@ -278,6 +279,13 @@ mod tests {
         assert_eq!(about_placement(&view(Role::Leader, [""; 3])), None);
         let warning = about_placement(&view(Role::Leader, ["a", "", "b"])).unwrap();
         assert!(warning.starts_with("no zone is set for node 2;"), "{warning}");
+    }
+
+    #[test]
+    fn a_drained_node_needs_no_zone() {
+        let mut view = view(Role::Leader, ["a", "b", ""]);
+        view.nodes[0].state.as_mut().unwrap().nodes[2].is_draining = true;
+        assert_eq!(missing_zones(&view), None);
     }
 
     #[test]

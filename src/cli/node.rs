@@ -44,9 +44,8 @@ the dead one. If the new node has no vote yet, it gets one after that.
 
 The removal is refused if the remaining nodes would have no majority that replies and can
 store entries. Exits with 0 when all partitions have removed the node, with 1 if the removal
-is refused, and with 69 if no replica
-has moved for the time of --timeout. After a timeout the removal continues;
-`kapu node keep ID` cancels it.")]
+is refused, and with 69 if no replica has moved for the time of --timeout. After a timeout
+the removal continues; `kapu node keep ID` cancels it.")]
     Remove {
         /// The id of the node
         #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
@@ -338,8 +337,8 @@ struct NodeRow {
     moves: u32,
     /// In the partitions that it leads.
     requests_per_s: u64,
-    /// The greatest number of log entries that it is behind in any partition.
-    lacks: u64,
+    /// The greatest number of log entries that it is behind in any partition; none if no leader reports the node.
+    lacks: Option<u64>,
     /// Whether it is live and has almost all entries. Under load, a node always lacks the latest ones.
     up_to_date: bool,
 }
@@ -361,10 +360,11 @@ impl NodeRow {
     }
 
     fn state(&self) -> String {
-        match (self.live, self.up_to_date) {
-            (false, _) => "no reply".to_owned(),
-            (true, true) => "up to date".to_owned(),
-            (true, false) => format!("{} entries behind", self.lacks),
+        match self.lacks {
+            _ if !self.live => "no reply".to_owned(),
+            _ if self.up_to_date => "up to date".to_owned(),
+            Some(lacks) => format!("{lacks} entries behind"),
+            None => "up, but follows no leader".to_owned(),
         }
     }
 }
@@ -381,6 +381,7 @@ impl NodeList {
                     peer_address: member.address.clone(),
                     priority: member.priority,
                     live: true,
+                    lacks: Some(0),
                     ..NodeRow::default()
                 });
                 let is_voter = replica.membership.standing(node) == Some(Standing::Voter);
@@ -389,7 +390,7 @@ impl NodeList {
                 row.leads += counts * usize::from(node == leader);
                 if let Some(follower) = replica.followers.iter().find(|follower| follower.node == node) {
                     row.live &= follower.is_live;
-                    row.lacks = row.lacks.max(replica.last.0.saturating_sub(follower.matched.0));
+                    row.lacks = row.lacks.max(Some(replica.last.0.saturating_sub(follower.matched.0)));
                 }
             }
         }
@@ -415,7 +416,7 @@ impl NodeList {
             }
         }
         for row in rows.values_mut() {
-            row.up_to_date = row.live && row.lacks <= limits::CAUGHT_UP_ENTRIES_MAX;
+            row.up_to_date = row.live && row.lacks.is_some_and(|lacks| lacks <= limits::CAUGHT_UP_ENTRIES_MAX);
         }
         Self {
             nodes: rows.into_values().collect(),

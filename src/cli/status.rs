@@ -49,14 +49,10 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
         .chain(&advice::about_placement(&view))
         .chain(&advice::upgrade(&view))
         .for_each(note);
-    let is_drained = |row: &NodeRow| {
-        view.members()
-            .any(|info| Some(info.node.0) == row.node && info.is_drained())
-    };
     let missing = page
         .nodes
         .iter()
-        .filter(|row| (!row.reachable || row.waits_for.is_some()) && !is_drained(row));
+        .filter(|row| (!row.reachable || row.waits_for.is_some()) && !row.drained);
     let missing: Vec<_> = missing.map(|row| row.address.as_str()).collect();
     if args.check && !missing.is_empty() {
         note(format_args!(
@@ -112,6 +108,9 @@ struct NodeRow {
     node: Option<u64>,
     address: String,
     reachable: bool,
+    /// It has no replicas, and may be stopped.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    drained: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -173,7 +172,7 @@ impl Page {
                 .map(|partition| partition.0)
                 .collect(),
             shows_all: true,
-            nodes: view.nodes.iter().map(NodeRow::of).collect(),
+            nodes: view.nodes.iter().map(|node| NodeRow::of(node, view)).collect(),
         }
     }
 
@@ -191,7 +190,7 @@ impl Page {
             };
             let version = row.version.as_deref().unwrap_or("-").to_owned();
             rows.push(vec![
-                number(row.node),
+                number(row.node) + if row.drained { " (drained)" } else { "" },
                 row.address.clone(),
                 version,
                 row.memory(),
@@ -261,12 +260,15 @@ impl Page {
 }
 
 impl NodeRow {
-    fn of(view: &NodeView) -> Self {
+    fn of(view: &NodeView, cluster: &ClusterView) -> Self {
         let status = view.state.clone().unwrap_or_default();
         Self {
             node: view.node.map(|node| node.0),
             address: view.address.clone(),
             reachable: view.state.is_ok(),
+            drained: cluster
+                .members()
+                .any(|info| Some(info.node) == view.node && info.is_drained()),
             error: view.state.as_ref().err().cloned(),
             waits_for: Some(status.waits_for.clone()).filter(|reason| !reason.is_empty()),
             state_bytes: view.state.as_ref().ok().map(|status| {
@@ -285,9 +287,7 @@ impl NodeRow {
             clocks_ahead: status.clocks_ahead.iter().map(ClockRow::of).collect(),
         }
     }
-}
 
-impl NodeRow {
     /// The memory of held locks and its limit, in MiB.
     fn memory(&self) -> String {
         const MIB: u64 = 1024 * 1024;
@@ -402,6 +402,18 @@ warning: the wall clock of node 3 is 3600000 ms ahead of the clock of node 1; th
 Leases do not depend on wall clocks, but the times in this output do.
 ";
         assert_eq!(page().text(), expected);
+    }
+
+    /// Symptom: a node that was drained and stopped on purpose looked like a failed one.
+    #[test]
+    fn a_drained_node_is_marked() {
+        let mut one = status(1, &[(Role::Leader, 2)]);
+        one.nodes[2].is_draining = true;
+        let text = Page::of(&ClusterView::of(vec![("h1:1".into(), Ok(one))])).text();
+        assert!(
+            text.contains("\n3 (drained)  h3:1") && text.contains("\n2            h2:1"),
+            "{text}"
+        );
     }
 
     #[test]

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use kapu::cli::view::{ClusterView, look};
 use kapu::client::Client;
-use kapu::limits::CAUGHT_UP_ENTRIES_MAX;
 use kapu::status::NodeStatus;
 use kapu::types::{NodeId, Resource};
 use rustix::process::Signal;
@@ -196,8 +195,7 @@ impl Cluster {
     async fn row_if_up_to_date(&self, id: NodeId) -> Option<Value> {
         let nodes = self.listed_nodes().await;
         let row = nodes.into_iter().find(|row| row["node"] == id.0)?;
-        let has_caught_up = row["live"] == true && row["lacks"].as_u64() <= Some(CAUGHT_UP_ENTRIES_MAX);
-        has_caught_up.then_some(row)
+        (row["up_to_date"] == true).then_some(row)
     }
 
     /// The rows of `kapu node list`.

@@ -55,6 +55,7 @@ fn all_members_are_listed_while_the_system_partition_has_no_leader() {
     let list = NodeList::of(&ClusterView::of(vec![("h1:1".into(), Ok(one))]));
     let rows = Vec::from_iter(list.nodes.iter().map(|row| (row.node, row.live)));
     assert_eq!(rows, [(1, true), (2, false), (3, false)]);
+    assert_eq!(list.nodes[0].state(), "up, but follows no leader");
 }
 
 #[test]
