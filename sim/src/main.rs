@@ -9,6 +9,10 @@ use tracing_subscriber::fmt::time::FormatTime;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
+/// A run allocates many small blocks, and this allocator is faster than that of the system.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Runs whole kapu clusters under deterministic simulation.
 #[derive(clap::Parser)]
 #[command(name = "cargo sim", version)]

@@ -41,7 +41,8 @@ impl Env {
 
 /// The files of one data directory.
 pub trait Disk: Send + Sync {
-    /// Opens or creates the file `name`, with an exclusive lock.
+    /// Opens or creates the file `name`, with an exclusive lock. The name of a new file is durable when this returns,
+    /// and no file is ever renamed. So a power failure can only lose writes and changes of the length.
     ///
     /// # Errors
     /// If it cannot be opened, or if another process has it open ([`io::ErrorKind::WouldBlock`]).
