@@ -149,8 +149,10 @@ impl<'h, 'e> Search<'h, 'e> {
 
     /// Adds every open operation that does not change the lock.
     fn settle(&self, mut configuration: Configuration) -> Configuration {
-        for (at, known) in self.waiting(&configuration).collect::<Vec<_>>() {
+        for &at in &self.open {
+            let known = &self.history.known[at];
             if configuration.lock.is_unchanged_by(known)
+                && configuration.done.binary_search(&at).is_err()
                 && let Some(lock) = configuration.lock.answer(known)
             {
                 configuration.lock = lock;
@@ -169,9 +171,8 @@ impl<'h, 'e> Search<'h, 'e> {
 
     /// The open operations that have not taken effect.
     fn waiting(&self, configuration: &Configuration) -> impl Iterator<Item = (usize, &'h Known<'e>)> {
-        let (history, open) = (self.history, self.open.iter().copied());
-        let waiting: Vec<_> = open.filter(|at| !configuration.done.contains(at)).collect();
-        waiting.into_iter().map(move |at| (at, &history.known[at]))
+        let waiting = self.open.iter().filter(|at| configuration.done.binary_search(at).is_err());
+        waiting.map(|at| (*at, &self.history.known[*at]))
     }
 
     /// The possible next steps at or before `now_ns`.
