@@ -150,9 +150,10 @@ impl Retry {
         rng: &mut impl Rng,
     ) -> Next {
         self.see(endpoint, &error);
+        // A node that forwards reports a late reply of the leader as `Unknown`.
         if matches!(
             error,
-            CallError::Lost { .. } | CallError::Request(RequestError::Expired)
+            CallError::Lost { .. } | CallError::Request(RequestError::Expired | RequestError::Unknown(_))
         ) {
             *self.slow.entry(endpoint.to_owned()).or_default() += 1;
         }
