@@ -22,6 +22,9 @@ const PREFACE_BYTES: usize = 24;
 /// An idle connection of HTTP/1.1 gets TCP probes at this interval, and is closed after that many without a reply.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const PROBES_MAX: u32 = 3;
+/// A connection of HTTP/1.1 is closed if its client takes no bytes for this time. This also limits the time for probes.
+#[cfg(target_os = "linux")]
+const UNREAD_MS_MAX: u32 = 20_000;
 const STRANGER_PAUSE: Duration = Duration::from_millis(1);
 
 /// A connection that counts towards the limit of its port.
@@ -141,6 +144,9 @@ fn probe_when_idle(stream: &TcpStream) -> rustix::io::Result<()> {
     sockopt::set_tcp_keepidle(stream, PROBE_INTERVAL)?;
     sockopt::set_tcp_keepintvl(stream, PROBE_INTERVAL)?;
     sockopt::set_tcp_keepcnt(stream, PROBES_MAX)?;
+    // The system of a client that hangs still answers the probes.
+    #[cfg(target_os = "linux")]
+    sockopt::set_tcp_user_timeout(stream, UNREAD_MS_MAX)?;
     sockopt::set_socket_keepalive(stream, true)
 }
 

@@ -69,3 +69,24 @@ async fn a_full_port_closes_new_connections_and_keeps_the_others() {
     let _fourth = TcpStream::connect(address).await.unwrap();
     assert!(connections.recv().await.is_some(), "a slot that is free again is used");
 }
+
+/// Symptom: clients of HTTP/1.1 that did not read their replies filled the port for ever.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_connection_of_http_1_ends_if_its_client_does_not_read() {
+    let listener = bind("127.0.0.1:0").await.unwrap();
+    let mut hung = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let (accepted, mut connections) = mpsc::channel(8);
+    let bounds = Bounds::for_clients(1, &Security::default());
+    TokioSpawn.spawn("accept", Box::pin(accept::accept(listener, bounds, accepted)));
+    let mut request = *b"GET /openapi.json HTTP/1.1\r\n\r\n";
+    hung.write_all(&request).await.unwrap();
+    let mut connection = connections.recv().await.unwrap().unwrap();
+    connection.read_exact(&mut request).await.unwrap();
+    let mut endless = tokio::io::repeat(0);
+    tokio::select! {
+        biased;
+        written = tokio::io::copy(&mut endless, &mut connection) => assert!(written.is_err()),
+        () = SystemClock.sleep(Duration::from_secs(120)) => panic!("the connection is still open"),
+    }
+}
