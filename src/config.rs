@@ -262,6 +262,9 @@ impl NodeConfig {
         if self.zone.len() > limits::ZONE_BYTES_MAX || self.zone.contains(char::is_control) {
             return Err(ConfigError::Zone(self.zone));
         }
+        if self.log_engine == Some(LogEngine::Sqlite) && !cfg!(feature = "sqlite") {
+            return Err(ConfigError::NoSqlite);
+        }
         Ok(self)
     }
 

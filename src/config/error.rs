@@ -133,6 +133,9 @@ pub enum ConfigError {
     /// The log engine is unknown.
     #[error("there is no log engine {0:?}; give ring, redb or sqlite")]
     LogEngine(String),
+    /// The log engine is not in this build.
+    #[error("this kapu has no SQLite; build it with `--features sqlite`, or choose the log engine ring or redb")]
+    NoSqlite,
     /// The number of threads is outside of the limits.
     #[error("the number of threads is {0}; give 1 to {max}", max = limits::THREADS_MAX)]
     Threads(usize),

@@ -43,7 +43,7 @@ impl LogEngine {
             Self::Sqlite => {
                 return Err(StorageError::Io {
                     file: format!("{}/{}", disk.location(), self.file()),
-                    reason: "this kapu has no SQLite; build it with `--features sqlite`, or choose the log engine ring or redb".to_owned(),
+                    reason: crate::config::ConfigError::NoSqlite.to_string(),
                 });
             }
         })
