@@ -134,6 +134,13 @@ pub struct Opened {
     pub closed: BoxFuture<'static, ()>,
 }
 
+/// The names of the files with the data of a node. A directory has only one of those of the engines.
+pub fn file_names() -> impl Iterator<Item = &'static str> {
+    [LOG_FILE, STATE_FILE]
+        .into_iter()
+        .chain(LogEngine::ALL.map(LogEngine::file))
+}
+
 /// Opens the data directory of `env`, or creates it, and starts the tasks that write.
 ///
 /// `on_failure` is called once, with the first error after this returns. After that, no write completes.
@@ -325,8 +332,10 @@ fn start_log(env: &Env, log: &NamedDatabase, identity: &Identity, options: &Opti
         let blobs = LogFile::open_blobs(&*env.disk, log, &transaction, (storage_id, starts == 0), engine)?;
         check_epoch(log, &*blobs, starts)?;
         let last_blob = blobs.seqs().end - 1;
-        if let Some(life) = meta.lives()?.last().filter(|life| life.commits > last_blob) {
-            let reason = format!("group commits {} to {} are missing", last_blob + 1, life.commits);
+        let at_last_start = meta.lives()?.last().map_or(0, |life| life.commits);
+        let known = at_last_start.max(LogFile::last_blob_at_stop(log, &transaction)?);
+        if known > last_blob {
+            let reason = format!("group commits {} to {known} are missing", last_blob + 1);
             return Err(StorageError::corrupt(blobs.file(), reason));
         }
         let incarnation = meta.count_start(env.rng("incarnation").random(), last_blob)?;

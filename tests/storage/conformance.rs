@@ -33,6 +33,38 @@ fn the_log_conforms_with_all_engines() {
     }
 }
 
+/// Writes one entry, and waits until it is durable.
+fn commit(opened: &Opened, index: u64) {
+    let (done, finished) = std::sync::mpsc::channel();
+    let write = log_write(0, None, vec![entry(1, index, "x")], move || done.send(()).unwrap());
+    opened.log.write(vec![write]);
+    finished.recv().unwrap();
+}
+
+/// Symptom: after a clean stop, a single node accepted a copy of this file from the same run, and repeated tokens.
+#[test]
+fn an_older_copy_of_the_recent_commits_is_refused_after_a_clean_stop() {
+    for (engine, name) in [
+        (LogEngine::Ring, "log.blobs"),
+        (LogEngine::Redb, "blobs.redb"),
+        (LogEngine::Sqlite, "blobs.sqlite-wal"),
+    ] {
+        let mut files = Files::new();
+        files.engine = Some(engine);
+        let (opened, path) = (files.open(), files.directory.path().join(name));
+        commit(&opened, 1);
+        let copy = std::fs::read(&path).unwrap();
+        commit(&opened, 2);
+        drop(opened);
+        runtime().block_on(std::mem::replace(&mut files.closed, Box::pin(async {})));
+        std::fs::write(&path, copy).unwrap();
+        let env = env_with_threads(FileDisk::new(files.directory.path()));
+        let opened = storage::open_with(&env, &identity(PARTITIONS), no_failure(), small_options());
+        let error = opened.err().expect(name).to_string();
+        assert!(error.contains("group commits 2 to 2 are missing"), "{error}");
+    }
+}
+
 /// Changes the content of a file.
 type Damage = fn(&mut Vec<u8>);
 
@@ -55,14 +87,7 @@ fn a_lost_file_of_recent_commits_is_refused() {
         let mut files = Files::new();
         files.engine = Some(engine);
         let opened = files.open();
-        for index in 1..=5 {
-            let (done, finished) = std::sync::mpsc::channel();
-            let done = move || done.send(()).unwrap();
-            opened
-                .log
-                .write(vec![log_write(0, None, vec![entry(1, index, "x")], done)]);
-            finished.recv().unwrap();
-        }
+        (1..=5).for_each(|index| commit(&opened, index));
         drop(opened);
         runtime().block_on(std::mem::replace(&mut files.closed, Box::pin(async {})));
         let file = FileDisk::new(files.directory.path()).open(name).unwrap();
@@ -74,8 +99,9 @@ fn a_lost_file_of_recent_commits_is_refused() {
         drop(file);
         let env = env_with_threads(FileDisk::new(files.directory.path()));
         let opened = storage::open_with(&env, &identity(PARTITIONS), no_failure(), small_options());
+        // The engine must find it. The number of group commits is known only after a clean stop.
         assert!(
-            matches!(opened, Err(StorageError::Corrupt { .. })),
+            matches!(&opened, Err(StorageError::Corrupt { reason, .. }) if !reason.contains("group commits")),
             "{name}: {:?}",
             opened.err()
         );

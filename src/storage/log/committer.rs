@@ -141,17 +141,23 @@ impl Committer {
     /// error it calls no more completions, and only waits for the handles to be dropped.
     pub(super) async fn run(mut self) {
         let _watch = PanicWatch::new(self.file.database().file(), &self.on_failure);
-        while let Some(job) = self.next_job().await {
-            if let Err(error) = self.turn(job).await {
-                (self.on_failure)(error);
-                self.batch.clear();
-                while self.queue.recv().await.is_some() {}
-                break;
-            }
+        if let Err(error) = self.commit_all().await {
+            (self.on_failure)(error);
+            self.batch.clear();
+            while self.queue.recv().await.is_some() {}
+        } else if let Err(error) = self.file.note_stop() {
+            tracing::warn!(%error, "cannot store the number of the last group commit; no data is lost");
         }
         if let Some(file) = Arc::into_inner(self.file) {
             file.close();
         }
+    }
+
+    async fn commit_all(&mut self) -> Result<(), StorageError> {
+        while let Some(job) = self.next_job().await {
+            self.turn(job).await?;
+        }
+        Ok(())
     }
 
     async fn next_job(&mut self) -> Option<Job> {
