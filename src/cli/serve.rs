@@ -3,6 +3,7 @@
 //! The exit code is 0 after a signal, 1 if the node could not start, 74 if it failed while running, and 78 if it needs
 //! an operator: then a service manager must not restart it.
 
+mod data_dir;
 mod discover;
 mod join;
 mod leaders;
@@ -137,6 +138,10 @@ async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> 
         Box::pin(announcing.announce(config.node.client_address.clone())),
     );
     TokioSpawn.spawn("leaders", Box::pin(leaders::report(node.handle())));
+    TokioSpawn.spawn(
+        "data directory",
+        Box::pin(data_dir::watch(&config.data_dir, warnings.clone())),
+    );
     let rivals = rivals::watch(node.handle(), &config.data_dir, credentials.clone(), &warnings);
     let result = tokio::select! {
         biased;

@@ -11,6 +11,7 @@ use crate::status::SecurityStatus;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Topic {
     Rival,
+    DataDirectory,
     RefusedCertificate,
     RefusedFile,
     AuditLog,

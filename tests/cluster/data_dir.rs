@@ -246,3 +246,22 @@ async fn a_directory_of_a_newer_format_is_refused() {
     }
     single.refuses(&[], &["log.redb", "format 8"]).await;
 }
+
+/// Symptom: a node whose data directory was deleted looked healthy, and repeated its tokens after a restart.
+#[tokio::test]
+async fn a_running_node_reports_that_its_data_directory_is_gone() {
+    let single = Single::new();
+    let _node = single.start().await;
+    let check = async || run(kapu().args(["status", "--check", "--endpoints", &single.listen])).await;
+    let is_well = async || check().await.status.success().then_some(());
+    let elsewhere = single.directory.path().join("moved");
+    until("the check passes", is_well).await;
+    std::fs::rename(single.data(), &elsewhere).unwrap();
+    until("the check fails", async || {
+        let output = check().await;
+        (!output.status.success() && stderr(&output).contains("data directory was deleted")).then_some(())
+    })
+    .await;
+    std::fs::rename(&elsewhere, single.data()).unwrap();
+    until("the check passes again", is_well).await;
+}

@@ -103,7 +103,7 @@ impl Exporter {
         );
         out.register(
             "kapu_security_warning",
-            "1 if `kapu status` warns about the certificate, the access file or the audit log of this node, or about a second cluster",
+            "1 if `kapu status` warns about the certificate, the access file, the audit log or the data directory of this node, or about a second cluster",
             gauge(!status.security.warning.is_empty()),
         );
         if let Some(end) = self.tls.as_ref().and_then(|tls| tls.first_to_expire()?.expires_at()) {

@@ -141,7 +141,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has a problem with its certificate, its files or its audit log, or has found a second cluster."
+          summary: "{{ $labels.instance }} has a problem with its certificate, its files, its audit log or its data directory, or has found a second cluster."
           description: "`kapu status` and the log of the node give the reason."
 
       - alert: KapuClocksDiffer

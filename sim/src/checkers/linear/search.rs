@@ -171,7 +171,10 @@ impl<'h, 'e> Search<'h, 'e> {
 
     /// The open operations that have not taken effect.
     fn waiting(&self, configuration: &Configuration) -> impl Iterator<Item = (usize, &'h Known<'e>)> {
-        let waiting = self.open.iter().filter(|at| configuration.done.binary_search(at).is_err());
+        let waiting = self
+            .open
+            .iter()
+            .filter(|at| configuration.done.binary_search(at).is_err());
         waiting.map(|at| (*at, &self.history.known[*at]))
     }
 

@@ -1,0 +1,55 @@
+//! Notices that the files of a running node were deleted, moved or replaced.
+//!
+//! The node still writes to its open files, but the next start would not find them. It only warns: its process may have
+//! the last copy of the locks.
+
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::cli::warnings::{Topic, Warnings};
+use crate::clock::{Clock as _, SystemClock};
+use crate::storage;
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+const WARNING: &str =
+    "its data directory was deleted, moved or replaced, so it loses its data when it stops; see its log";
+
+/// The device and the inode of a file.
+type FileId = (u64, u64);
+
+/// Call this after the node has opened its files. The future never completes.
+pub fn watch(data_dir: &Path, warnings: Warnings) -> impl Future<Output = ()> + use<> {
+    let paths = storage::file_names().map(|name| data_dir.join(name));
+    let files: Vec<(FileId, PathBuf)> = paths.filter_map(|path| Some((file_id(&path).ok()?, path))).collect();
+    async move {
+        let mut was_lost = false;
+        loop {
+            SystemClock.sleep(CHECK_EVERY).await;
+            let lost = files.iter().find(|(id, path)| is_lost(path, *id));
+            if was_lost == lost.is_some() {
+                continue;
+            }
+            was_lost = lost.is_some();
+            warnings.set(Topic::DataDirectory, was_lost.then_some(WARNING));
+            match lost {
+                None => tracing::info!("the files of the data directory are back"),
+                Some((_, path)) => tracing::error!(
+                    "{} was deleted, moved or replaced, so this node loses its data when it stops. If it was moved, move it back. Otherwise \
+                     run `kapu backup` now. In a cluster, then add a new node with `kapu serve --join`, and remove this one with `kapu node remove`",
+                    path.display()
+                ),
+            }
+        }
+    }
+}
+
+fn file_id(path: &Path) -> std::io::Result<FileId> {
+    path.metadata().map(|file| (file.dev(), file.ino()))
+}
+
+/// Other errors say nothing about the file.
+fn is_lost(path: &Path, id: FileId) -> bool {
+    file_id(path).map_or_else(|error| error.kind() == ErrorKind::NotFound, |found| found != id)
+}
