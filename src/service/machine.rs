@@ -14,7 +14,7 @@ use super::owners::Owners;
 use crate::clock::millis;
 use crate::limits;
 use crate::lock::succession::tokens_skipped;
-use crate::lock::{Change, Command, Succession, Table};
+use crate::lock::{Command, Succession, Table};
 use crate::machine::{Answer, AppliedAs, Growth, Outbox, Recovery, RestoreError, Row, StateMachine, Ticket};
 use crate::trace::{Side, Span, Trace};
 use crate::types::{FeatureLevel, FencingToken, Full, LogTime, PartitionId};
@@ -137,7 +137,7 @@ impl Drop for LockMachine {
     fn drop(&mut self) {
         if let Some(owners) = &self.limits.owners {
             owners.count(self.table.take_owner_changes());
-            owners.count(self.table.owners().map(|owner| (owner.clone(), Change::Ended)));
+            owners.forget(self.table.owners());
         }
     }
 }

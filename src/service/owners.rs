@@ -23,13 +23,12 @@ impl Owners {
         Self { locks_max, held }
     }
 
-    /// Updates the numbers after holds have begun or ended. It takes the mutex for each change: a replaced state has
-    /// millions of them, and all event loops of the node need this mutex.
+    /// Updates the numbers after holds have begun or ended, in one step: a hold that is changed ends and begins, and
+    /// its owner must not get another lock in between.
     pub fn count(&self, changes: impl IntoIterator<Item = (Owner, Change)>) {
+        let mut held = self.lock();
         for (owner, change) in changes {
-            let key = owner.clone();
-            let mut held = self.lock();
-            let count = held.entry(key).or_default();
+            let count = held.entry(owner.clone()).or_default();
             match change {
                 Change::Began => *count += 1,
                 Change::Ended => *count -= 1,
@@ -38,6 +37,12 @@ impl Owners {
                 held.remove(&owner);
             }
         }
+    }
+
+    /// Ends one hold of each of these owners. It takes the mutex for each: a replaced state has millions of holds, and
+    /// all event loops of the node need this mutex.
+    pub fn forget<'o>(&self, owners: impl Iterator<Item = &'o Owner>) {
+        owners.for_each(|owner| self.count([(owner.clone(), Change::Ended)]));
     }
 
     /// Reserves one more lock for `owner`, until the reservation is dropped.
@@ -77,12 +82,16 @@ impl Drop for Reservation {
 mod tests {
     use super::*;
 
-    /// Symptom: while another thread freed a large old state, the event loops waited for the mutex.
+    /// Symptom: an owner that changed its information got a lock above its limit. And while another thread freed a
+    /// large old state, the event loops waited for the mutex.
     #[test]
-    fn the_mutex_is_free_between_two_changes() {
+    fn the_mutex_is_held_during_a_change_and_free_between_forgotten_holds() {
         let (owners, owner) = (Owners::new(2), Owner::new(b"a").unwrap());
+        let is_free = || owners.held.try_lock().is_ok();
         let changes = std::iter::repeat_n((owner.clone(), Change::Began), 2);
-        owners.count(changes.inspect(|_| assert!(owners.held.try_lock().is_ok())));
+        owners.count(changes.inspect(|_| assert!(!is_free())));
         assert_eq!(owners.reserve(&owner).err(), Some(Full::Owner(2)));
+        owners.forget(std::iter::repeat_n(&owner, 2).inspect(|_| assert!(is_free())));
+        assert!(owners.lock().is_empty());
     }
 }
