@@ -19,11 +19,11 @@ pub const DROPPED: RequestError = RequestError::Unknown("the node dropped the re
 pub trait Backend: Send + Sync + 'static {
     /// Executes or refuses a request at this node, for a client that waits for `timeout` from now. Never blocks.
     /// `reply` is called exactly once, on any thread, possibly before this returns.
-    fn submit(&self, request: Request, timeout: Duration, reply: OutcomeCallback);
+    fn submit_locally(&self, request: Request, timeout: Duration, reply: OutcomeCallback);
     /// Executes a request at its leader. By default, only if that is this node.
     fn request(&self, request: Request, timeout: Duration) -> BoxFuture<'_, Result<Outcome, RequestError>> {
         let (sender, result) = oneshot::channel();
-        self.submit(request, timeout, Box::new(|result| drop(sender.send(result))));
+        self.submit_locally(request, timeout, Box::new(|result| drop(sender.send(result))));
         Box::pin(async { result.await.unwrap_or(Err(DROPPED)) })
     }
     /// The client address of the node that the requests of a partition are forwarded to.
@@ -51,7 +51,7 @@ pub trait Backend: Send + Sync + 'static {
 }
 
 impl Backend for LockHandle {
-    fn submit(&self, request: Request, timeout: Duration, reply: OutcomeCallback) {
+    fn submit_locally(&self, request: Request, timeout: Duration, reply: OutcomeCallback) {
         Self::submit(self, request, timeout, reply);
     }
 
@@ -89,7 +89,7 @@ impl Backend for Forwarder {
         self.own().node().loads()
     }
 
-    fn submit(&self, request: Request, timeout: Duration, reply: OutcomeCallback) {
+    fn submit_locally(&self, request: Request, timeout: Duration, reply: OutcomeCallback) {
         self.own().submit(request, timeout, reply);
     }
 

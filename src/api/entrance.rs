@@ -19,6 +19,7 @@ use crate::client::proxy::Proxy;
 use crate::client::{CallOptions, Caller, Client, ClientEnv, ClientError};
 use crate::clock::{BoxFuture, SystemClock};
 use crate::config::CLIENT_ADDRESS_DEFAULT;
+use crate::env::Spawn;
 use crate::error::{AdminError, CallError, Denied, NotLeader, RequestError};
 use crate::lock::{Command, ForcedRelease, HoldId, Outcome, Request};
 use crate::security::Access;
@@ -95,6 +96,11 @@ impl Entrance {
             self.principal.identity(),
             Arc::clone(&port.places),
         )
+    }
+
+    /// Starts the tasks of calls.
+    pub fn spawner(&self) -> &Arc<dyn Spawn> {
+        &self.port.options.spawn
     }
 
     pub fn node(&self) -> NodeId {
@@ -194,8 +200,8 @@ impl Entrance {
         self.port.backend.check_cluster(cluster)
     }
 
-    /// As [`super::Backend::submit`], if the sender has the permission.
-    pub fn submit(
+    /// As [`super::Backend::submit_locally`], if the sender has the permission.
+    pub fn submit_locally(
         &self,
         request: Request,
         timeout: Duration,
@@ -218,7 +224,7 @@ impl Entrance {
                 Box::new(move |result| reply(entrance.finish(follow_up, result)))
             }
         };
-        trace::call_in(trace, || self.port.backend.submit(request, timeout, reply));
+        trace::call_in(trace, || self.port.backend.submit_locally(request, timeout, reply));
     }
 
     /// As [`super::Backend::request`], if the sender has the permission.

@@ -27,6 +27,7 @@ mod page;
 mod port;
 mod principal;
 mod rest;
+mod streams;
 mod telemetry;
 #[cfg(test)]
 mod tests;

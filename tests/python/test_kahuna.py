@@ -127,3 +127,12 @@ def test_a_lock_stays_held_when_its_leader_is_killed(locker, cluster, name, part
     assert locker.extend(name, b"a").FencingToken == token
     assert locker.unlock(name, b"a").Type == kahuna.UNLOCKED
     assert locker.lock(name, b"b").FencingToken > token
+
+
+@pytest.mark.parametrize(
+    ("wrong", "words"), [({"owner": "me!"}, "base64"), ({"expiresMs": -1}, "expiresMs is -1"), ({"durability": 7}, "is 7")]
+)
+def test_invalid_input_over_rest_has_a_reason(follower, name, wrong, words):
+    body = {"resource": name, "owner": "bWU=", "expiresMs": LONG_MS, **wrong}
+    reply = follower.post("/v1/locks/try-lock", **body).json()
+    assert reply["type"] == kahuna.INVALID_INPUT and words in reply["detail"]

@@ -1,12 +1,12 @@
 //! The service `etcdserverpb.Lease`. Its times are in seconds.
 
-use futures_util::TryStreamExt;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use super::key::Key;
 use super::pb::etcdserverpb as pb;
 use super::{Etcd, EtcdApi, Reply, lease_not_found, status_of};
 use crate::api::entrance::Replies;
+use crate::api::streams::answer_each;
 use crate::client::proxy::LeaseId;
 use crate::limits::{self, ETCD_LIST_ITEMS_MAX};
 
@@ -77,12 +77,9 @@ impl pb::lease_server::Lease for EtcdApi {
     ) -> Reply<Self::LeaseKeepAliveStream> {
         let etcd = Etcd::of(&requests);
         let entrance = etcd.entrance.clone();
-        let renewals = requests
-            .into_inner()
-            .map_ok(move |request| etcd.clone().renew(request.id));
-        Ok(Response::new(
-            entrance.replies(renewals.try_buffered(limits::STREAM_REQUESTS_MAX)),
-        ))
+        let renew = move |request: pb::LeaseKeepAliveRequest| etcd.clone().renew(request.id);
+        let renewals = answer_each(entrance.spawner().clone(), requests.into_inner(), renew);
+        Ok(Response::new(entrance.replies(renewals)))
     }
 
     async fn lease_time_to_live(

@@ -1,17 +1,18 @@
 //! One pipeline stream: each reply is sent as soon as its outcome is known, in any order.
 //!
 //! The reply stream reads the requests itself whenever the transport polls it, so a pipeline needs no task, lock or
-//! wake-up of its own. A request is in progress from when it is read until its reply was given to the transport. At the
-//! limit no more requests are read, and HTTP/2 flow control slows the client down. Requests are not cancelled: if the
-//! client disconnects, they may still take effect. But forwarded requests that wait for a lock leave its line.
+//! wake-up of its own; only a forwarded request has a task. A request is in progress from when it is read until its
+//! reply was given to the transport. At the limit no more requests are read, and HTTP/2 flow control slows the client
+//! down. Requests are not cancelled: if the client disconnects, they may still take effect. But forwarded requests that
+//! wait for a lock leave its line.
 //!
 //! Requests that wait for locks or events do not count as in progress: otherwise they could block the request that
 //! frees the lock. They have a limit of their own, above which they are refused.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
-use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tonic::{Status, Streaming};
@@ -22,7 +23,7 @@ use crate::api::forced::Notices;
 use crate::clock::BoxFuture;
 use crate::error::{Overloaded, RequestError};
 use crate::limits;
-use crate::lock::Outcome;
+use crate::lock::{Outcome, Request};
 use crate::trace::{self, Trace};
 use crate::types::ClusterId;
 use crate::wire::{decode_request, encode_reply, pb, timeout_of};
@@ -45,8 +46,6 @@ pub(super) struct Pipeline {
     ready: mpsc::UnboundedReceiver<(Kind, pb::PipelineReply)>,
     notices: Notices,
     reply_queue: ReplyQueue,
-    /// The requests that are being forwarded. Each puts its reply into the queue.
-    forwards: FuturesUnordered<BoxFuture<'static, ()>>,
     /// The error that ended the requests; returned after the last reply.
     broken: Option<Status>,
 }
@@ -119,7 +118,6 @@ impl Pipeline {
             ready,
             notices,
             reply_queue,
-            forwards: FuturesUnordered::new(),
             broken: None,
         }
     }
@@ -158,21 +156,30 @@ impl Pipeline {
             replies: Some((kind, self.reply_queue.clone())),
         };
         match accepted.and(counted).and_then(|()| Ok(checked?)) {
-            Ok(request) if forward => {
-                let entrance = self.entrance.clone();
-                self.forwards.push(Box::pin(async move {
-                    match trace::poll_in(trace, entrance.request(request, timeout)).await {
-                        Ok(Answered { outcome, leader }) => answer.send(&Ok(outcome), leader),
-                        Err(error) => answer.send(&Err(error), None),
-                    }
-                }));
-            }
+            Ok(request) if forward => self.forward(request, timeout, trace, answer),
             Ok(request) => {
                 let reply = move |result| answer.send(&result, None);
-                trace::call_in(trace, || self.entrance.submit(request, timeout, reply));
+                trace::call_in(trace, || self.entrance.submit_locally(request, timeout, reply));
             }
             Err(error) => answer.send(&Err(error), None),
         }
+    }
+
+    /// Forwards a request in a task, which ends with the pipeline. The pipeline itself is not polled while its client
+    /// does not read, and the request would count towards the limits of the node for all that time.
+    fn forward(&self, request: Request, timeout: Duration, trace: Option<Trace>, answer: PendingReply) {
+        let (entrance, queue) = (self.entrance.clone(), self.reply_queue.clone());
+        let task = async move {
+            tokio::select! {
+                biased;
+                () = queue.closed() => {}
+                result = trace::poll_in(trace, entrance.request(request, timeout)) => match result {
+                    Ok(Answered { outcome, leader }) => answer.send(&Ok(outcome), leader),
+                    Err(error) => answer.send(&Err(error), None),
+                },
+            }
+        };
+        self.entrance.spawner().spawn("forward", Box::pin(task));
     }
 
     /// Checks the cluster of a request, and remembers it if later requests for it need no check.
@@ -195,7 +202,6 @@ impl Stream for Pipeline {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.read_requests(context);
-        while !self.forwards.is_empty() && Pin::new(&mut self.forwards).poll_next(context).is_ready() {}
         if let Poll::Ready(Some((kind, reply))) = self.ready.poll_recv(context) {
             self.open.remove(kind);
             return Poll::Ready(Some(Ok(reply)));

@@ -1,6 +1,5 @@
 //! Kahuna's gRPC service `Locker`.
 
-use futures_util::TryStreamExt;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
@@ -8,9 +7,10 @@ use super::pb::batch_client_lock_request::Payload as Asked;
 use super::pb::batch_client_lock_response::Payload as Answer;
 use super::pb::locker_server::{Locker, LockerServer};
 use super::pb::{self, BatchType};
-use super::{Call, Operation};
+use super::{Call, Operation, Refusal, Reply, reply};
 use crate::api::entrance::{Entrance, Replies};
 use crate::api::grpc::timeout_of;
+use crate::api::streams::answer_each;
 use crate::limits;
 
 pub fn add(routes: Routes) -> Routes {
@@ -19,6 +19,11 @@ pub fn add(routes: Routes) -> Routes {
 }
 
 struct LockerApi;
+
+fn without_reason(Refusal(kind, reason): Refusal) -> Reply {
+    tracing::debug!("a call of Kahuna gets the type {}: {reason}", kind.as_str_name());
+    reply(kind)
+}
 
 /// One request of a batch, as a call of the same sender.
 fn single<T>(entrance: Entrance, message: T) -> Request<T> {
@@ -74,7 +79,7 @@ impl Locker for LockerApi {
             owner: &request.owner,
             durability: request.durability,
         };
-        let reply = call.answer(&entrance, timeout).await;
+        let reply = call.answer(&entrance, timeout).await.unwrap_or_else(without_reason);
         Ok(Response::new(pb::TryLockResponse {
             served_from: reply.served_from,
             r#type: reply.r#type,
@@ -96,7 +101,7 @@ impl Locker for LockerApi {
             owner: request.owner(),
             durability: request.durability,
         };
-        let reply = call.answer(&entrance, timeout).await;
+        let reply = call.answer(&entrance, timeout).await.unwrap_or_else(without_reason);
         Ok(Response::new(pb::ExtendLockResponse {
             served_from: reply.served_from,
             r#type: reply.r#type,
@@ -113,7 +118,7 @@ impl Locker for LockerApi {
             owner: request.owner(),
             durability: request.durability,
         };
-        let reply = call.answer(&entrance, timeout).await;
+        let reply = call.answer(&entrance, timeout).await.unwrap_or_else(without_reason);
         Ok(Response::new(pb::UnlockResponse {
             served_from: reply.served_from,
             r#type: reply.r#type,
@@ -129,7 +134,9 @@ impl Locker for LockerApi {
             owner: &[],
             durability: request.durability,
         };
-        Ok(Response::new(call.answer(&entrance, timeout).await))
+        Ok(Response::new(
+            call.answer(&entrance, timeout).await.unwrap_or_else(without_reason),
+        ))
     }
 
     type BatchClientLockRequestsStream = Replies<pb::BatchClientLockResponse>;
@@ -139,10 +146,8 @@ impl Locker for LockerApi {
         requests: Request<Streaming<pb::BatchClientLockRequest>>,
     ) -> Result<Response<Self::BatchClientLockRequestsStream>, Status> {
         let (entrance, sender) = (Entrance::of(&requests), Entrance::of(&requests));
-        let answers = requests
-            .into_inner()
-            .map_ok(move |request| Self.answer(sender.clone(), request));
-        let answers = answers.try_buffer_unordered(limits::STREAM_REQUESTS_MAX);
+        let answer = move |request| Self.answer(sender.clone(), request);
+        let answers = answer_each(entrance.spawner().clone(), requests.into_inner(), answer);
         Ok(Response::new(entrance.replies(answers)))
     }
 }

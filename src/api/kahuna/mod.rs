@@ -43,56 +43,89 @@ struct Call<'a> {
 /// The response to `GetLock` has the fields of all others.
 type Reply = pb::GetLockResponse;
 
-impl Call<'_> {
-    async fn answer(self, entrance: &Entrance, timeout: Duration) -> Reply {
-        let Some(request) = self.request() else {
-            return reply(ResponseType::InvalidInput);
-        };
-        match entrance.request(request, timeout).await {
-            Ok(Answered { outcome, leader }) => Reply {
-                // Clients may send their next call to this URL.
-                served_from: leader.map(|address| entrance.url_of(&address)),
-                ..reply_of(outcome)
-            },
-            Err(RequestError::InvalidInput(_)) => reply(ResponseType::InvalidInput),
+/// A call without an outcome: the type of its response, and the reason, for which the protocol has no field.
+struct Refusal(ResponseType, String);
+
+impl Refusal {
+    fn invalid(reason: impl ToString) -> Self {
+        Self(ResponseType::InvalidInput, reason.to_string())
+    }
+}
+
+impl From<RequestError> for Refusal {
+    fn from(error: RequestError) -> Self {
+        let kind = match &error {
+            RequestError::InvalidInput(_) => ResponseType::InvalidInput,
             // Kahuna has no type for an unknown result. Its clients repeat the call with the same owner, and so find
             // out.
-            Err(error) if error.is_retryable() => reply(ResponseType::MustRetry),
-            Err(_) => reply(ResponseType::Errored),
-        }
+            error if error.is_retryable() => ResponseType::MustRetry,
+            _ => ResponseType::Errored,
+        };
+        Self(kind, error.to_string())
+    }
+}
+
+impl Call<'_> {
+    async fn answer(self, entrance: &Entrance, timeout: Duration) -> Result<Reply, Refusal> {
+        let Answered { outcome, leader } = entrance.request(self.request()?, timeout).await?;
+        Ok(Reply {
+            // Clients may send their next call to this URL.
+            served_from: leader.map(|address| entrance.url_of(&address)),
+            ..reply_of(outcome)
+        })
     }
 
-    /// `None` if the call is invalid.
-    fn request(&self) -> Option<Request> {
+    fn request(&self) -> Result<Request, Refusal> {
         let (resource, hold) = (self.name()?, HoldId::Any);
-        let owner = Owner::new(self.owner).ok().filter(|owner| owner.session().is_none());
-        let ttl_ms = |expires_ms| check_ttl(u64::try_from(expires_ms).ok()?).ok();
-        Some(match self.operation {
+        let ttl_ms = |expires_ms| {
+            let checked = check_ttl(u64::try_from(expires_ms).unwrap_or_default());
+            checked.map_err(|error| Refusal::invalid(format_args!("expiresMs is {expires_ms}: {error}")))
+        };
+        Ok(match self.operation {
             Operation::TryLock { expires_ms } => {
-                Acquire::new(resource, owner?, ttl_ms(expires_ms)?, AcquisitionId::default()).into()
+                Acquire::new(resource, self.owner()?, ttl_ms(expires_ms)?, AcquisitionId::default()).into()
             }
             Operation::Extend { expires_ms } => Request::Command(Command::Extend {
                 resource,
-                owner: owner?,
+                owner: self.owner()?,
                 ttl_ms: ttl_ms(expires_ms)?,
                 hold,
                 is_final: false,
             }),
             Operation::Unlock => Request::Command(Command::Unlock {
                 resource,
-                owner: owner?,
+                owner: self.owner()?,
                 hold,
             }),
             Operation::Get => Request::Query(Query::Get { resource }),
         })
     }
 
+    fn owner(&self) -> Result<Owner, Refusal> {
+        let owner = Owner::new(self.owner).map_err(Refusal::invalid)?;
+        match owner.session() {
+            None => Ok(owner),
+            Some(_) => Err(Refusal::invalid(
+                "this owner is the name of a session; choose another one",
+            )),
+        }
+    }
+
     /// The name of the lock in kapu.
-    fn name(&self) -> Option<Resource> {
-        let name = Resource::new(self.resource).ok()?;
-        match LockDurability::try_from(self.durability).ok()? {
-            LockDurability::Ephemeral => Resource::new(&format!("{EPHEMERAL_PREFIX}{name}")).ok(),
-            LockDurability::Persistent => (!self.resource.starts_with(EPHEMERAL_PREFIX)).then_some(name),
+    fn name(&self) -> Result<Resource, Refusal> {
+        let name = Resource::new(self.resource).map_err(Refusal::invalid)?;
+        match LockDurability::try_from(self.durability) {
+            Ok(LockDurability::Ephemeral) => {
+                Resource::new(&format!("{EPHEMERAL_PREFIX}{name}")).map_err(Refusal::invalid)
+            }
+            Ok(LockDurability::Persistent) if !self.resource.starts_with(EPHEMERAL_PREFIX) => Ok(name),
+            Ok(LockDurability::Persistent) => Err(Refusal::invalid(format_args!(
+                "the name of a persistent lock must not begin with {EPHEMERAL_PREFIX}"
+            ))),
+            Err(_) => Err(Refusal::invalid(format_args!(
+                "durability is {}; give 0 or 1",
+                self.durability
+            ))),
         }
     }
 }

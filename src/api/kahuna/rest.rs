@@ -7,7 +7,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Call, Operation};
+use super::{Call, Operation, Refusal, Reply, reply};
 use crate::api::Entrance;
 use crate::api::rest::Json;
 use crate::service::TIMEOUT_DEFAULT;
@@ -43,19 +43,29 @@ fn route(operation: fn(i32) -> Operation) -> MethodRouter {
 }
 
 async fn answer(entrance: Entrance, operation: Operation, body: Body) -> Json<Value> {
-    let owner = body.owner.and_then(|owner| BASE64_STANDARD.decode(owner).ok());
-    let call = Call {
-        operation,
-        resource: &body.resource.unwrap_or_default(),
-        owner: &owner.unwrap_or_default(),
-        durability: body.durability,
+    let (reply, reason) = match execute(&entrance, operation, body).await {
+        Ok(reply) => (reply, None),
+        Err(Refusal(kind, reason)) => (reply(kind), Some(reason)),
     };
-    let reply = call.answer(&entrance, TIMEOUT_DEFAULT).await;
     let mut json =
         json!({ "servedFrom": reply.served_from(), "type": reply.r#type, "fencingToken": reply.fencing_token });
     if matches!(operation, Operation::Get) {
         json["owner"] = reply.owner.map(|owner| BASE64_STANDARD.encode(owner)).into();
         json["expires"] = json!({ "n": reply.expires_node, "l": reply.expires_physical, "c": reply.expires_counter });
     }
+    if let Some(reason) = reason {
+        json["detail"] = reason.into();
+    }
     Json(json)
+}
+
+async fn execute(entrance: &Entrance, operation: Operation, body: Body) -> Result<Reply, Refusal> {
+    let owner = BASE64_STANDARD.decode(body.owner.unwrap_or_default());
+    let call = Call {
+        operation,
+        resource: &body.resource.unwrap_or_default(),
+        owner: &owner.map_err(|error| Refusal::invalid(format_args!("the owner is not in base64: {error}")))?,
+        durability: body.durability,
+    };
+    call.answer(entrance, TIMEOUT_DEFAULT).await
 }

@@ -83,10 +83,11 @@ pub async fn check_cluster(Extension(entrance): Node, request: Request, next: Ne
 }
 
 pub fn wrong_path(path: &str) -> Problem {
-    Problem::new(
-        Kind::WrongPath,
-        format!("kapu does not serve {path}; /openapi.json describes its calls"),
-    )
+    let advice = match path.starts_with("/v3/") {
+        true => "it serves etcd's locks, leases and elections only with gRPC. For locks over HTTP, see /openapi.json",
+        false => "/openapi.json describes its calls for locks",
+    };
+    Problem::new(Kind::WrongPath, format!("kapu does not serve {path}; {advice}"))
 }
 
 pub async fn wrong_method(method: http::Method) -> Problem {

@@ -49,7 +49,9 @@ pub async fn answer(
         }
         // Some versions of `terraform force-unlock` do not send the id. The lock may belong to a later run by now.
         "UNLOCK" if body.is_empty() => {
-            let detail = format!("the call names no lock ID; use `kapu get {resource}` and `kapu force-release`");
+            let detail = format!(
+                "the call names no lock ID; `kapu get {resource}` shows the token for `kapu force-release {resource} --token TOKEN`"
+            );
             return Err(Problem::new(Kind::InvalidInput, detail));
         }
         "UNLOCK" => {

@@ -52,7 +52,7 @@ impl Double {
 }
 
 impl Backend for Double {
-    fn submit(&self, request: LockRequest, timeout: Duration, reply: OutcomeCallback) {
+    fn submit_locally(&self, request: LockRequest, timeout: Duration, reply: OutcomeCallback) {
         let _ = self.asked.send((request, timeout, reply));
     }
 
