@@ -4,9 +4,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, io};
 
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::histogram::Histogram;
-
 use super::{Metrics, seconds};
 use crate::env::{BoxFuture, Clock, Disk, DiskFile, Env};
 
@@ -31,8 +28,8 @@ impl Disk for TimedDisk {
         Ok(Box::new(TimedFile {
             file: self.disk.open(name)?,
             clock: Arc::clone(&self.clock),
-            syncs: self.metrics.disk_sync.get_or_create_owned(&[("file", name.to_owned())]),
-            written: self.metrics.disk_written.clone(),
+            metrics: Arc::clone(&self.metrics),
+            labels: [("file", name.to_owned())],
         }))
     }
 
@@ -56,8 +53,9 @@ impl Disk for TimedDisk {
 struct TimedFile {
     file: Box<dyn DiskFile>,
     clock: Arc<dyn Clock>,
-    syncs: Histogram,
-    written: Counter,
+    metrics: Arc<Metrics>,
+    /// Its series begins with the first sync. `SQLite` syncs its files itself, and a zero would be wrong there.
+    labels: [(&'static str, String); 1],
 }
 
 impl fmt::Debug for TimedFile {
@@ -80,14 +78,15 @@ impl DiskFile for TimedFile {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.written.inc_by(data.len() as u64);
+        self.metrics.disk_written.inc_by(data.len() as u64);
         self.file.write(offset, data)
     }
 
     fn sync_data(&self) -> io::Result<()> {
         let began = self.clock.now();
         self.file.sync_data()?;
-        self.syncs.observe(seconds(began, self.clock.now()));
+        let took = seconds(began, self.clock.now());
+        self.metrics.disk_sync.get_or_create(&self.labels).observe(took);
         Ok(())
     }
 }
