@@ -7,13 +7,13 @@ use crate::hlc::Hlc;
 use crate::raft::{FollowerStatus, Membership, Role};
 use crate::types::{ClusterId, FeatureLevel, Index, NodeId, PartitionId, Term};
 
-/// What an operator must know about the files of a node with TLS or authentication.
+/// What an operator must know about the files of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SecurityStatus {
     /// A hash of the access file, the CAs and the revocation lists in use. It should be equal on all nodes.
     pub hash: u64,
-    /// Empty, unless something is wrong with its certificate, a new file or its audit log, or if it has found a
-    /// second cluster with its name.
+    /// Empty, unless something is wrong with its certificate, a new file, its audit log or its data directory, or if it
+    /// has found a second cluster with its name.
     pub warning: String,
 }
 

@@ -125,7 +125,7 @@ impl Page<'_> {
         }
     }
 
-    /// The time of the last event.
+    /// The time of the last kept event.
     fn end_ns(&self) -> u64 {
         self.trace.last().map_or(0, |line| line.at_ns)
     }

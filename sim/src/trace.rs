@@ -199,7 +199,7 @@ pub fn words<const N: usize>(numbers: [u64; N]) -> [[u8; 8]; N] {
 }
 
 impl Line {
-    /// Whether a page can show this line. Most lines are those of the kinds that it does not show.
+    /// The page omits the frames of nodes, syncs and applied entries, which are most of a trace.
     fn is_shown(&self) -> bool {
         match self.kind {
             "send" => self.source >= source_of_client(0),

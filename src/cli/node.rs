@@ -390,6 +390,7 @@ impl NodeList {
                 row.leads += counts * usize::from(node == leader);
                 if let Some(follower) = replica.followers.iter().find(|follower| follower.node == node) {
                     row.live &= follower.is_live;
+                    // Any number is greater than `None`.
                     row.lacks = row.lacks.max(Some(replica.last.0.saturating_sub(follower.matched.0)));
                 }
             }

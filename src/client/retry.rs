@@ -14,7 +14,7 @@ use crate::lock::Request;
 use crate::types::PartitionId;
 
 /// The maximum timeout of an attempt, so that a node that hangs does not use up the whole timeout. For one node it
-/// doubles after each attempt without a reply, because replies take longer while its disk is slow.
+/// doubles after each attempt that may have been too short, because replies take longer with a slow disk.
 const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// The minimum timeout of one attempt; it is otherwise a third of the time that is left.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(250);
@@ -150,7 +150,7 @@ impl Retry {
         rng: &mut impl Rng,
     ) -> Next {
         self.see(endpoint, &error);
-        // A node that forwards reports a late reply of the leader as `Unknown`.
+        // `Unknown` can mean that a forwarded request has timed out. The client cannot distinguish its other causes.
         if matches!(
             error,
             CallError::Lost { .. } | CallError::Request(RequestError::Expired | RequestError::Unknown(_))

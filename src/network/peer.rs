@@ -294,7 +294,7 @@ impl Sender {
         let mut taken = Vec::new();
         let mut last_sent = self.env.clock.now();
         // One timer serves many frames: it is set again only after it has ended.
-        let mut timer = self.env.clock.sleep(self.silence_max());
+        let mut timer = self.env.clock.sleep(self.idle_interval());
         loop {
             let sent = tokio::select! {
                 biased;
@@ -303,12 +303,12 @@ impl Sender {
                 // The sender of announcements exists as long as the gate, of which this task has a clone.
                 _ = self.announcements.changed() => self.send_frame(&mut *sink, &[]).await,
                 () = &mut timer => {
-                    let left = (last_sent + self.silence_max()).saturating_sub(self.env.clock.now());
+                    let left = (last_sent + self.idle_interval()).saturating_sub(self.env.clock.now());
                     if !left.is_zero() {
                         timer = self.env.clock.sleep(left);
                         continue;
                     }
-                    timer = self.env.clock.sleep(self.silence_max());
+                    timer = self.env.clock.sleep(self.idle_interval());
                     self.send_frame(&mut *sink, &[]).await
                 }
             };
@@ -340,7 +340,7 @@ impl Sender {
     }
 
     /// After this time without a frame, an empty one must be sent.
-    fn silence_max(&self) -> Duration {
+    fn idle_interval(&self) -> Duration {
         match self.announcements.borrow().phase {
             Phase::Open => ALIVE_EVERY,
             _ => GREETING_EVERY,

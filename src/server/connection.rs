@@ -20,11 +20,8 @@ use crate::security::Stream;
 /// The length of the HTTP/2 connection preface. A request of HTTP/1.1 is longer.
 const PREFACE_BYTES: usize = 24;
 /// An idle connection of HTTP/1.1 gets TCP probes at this interval, and is closed after that many without a reply.
-const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_millis((limits::HTTP1_SILENT_MS / (PROBES_MAX + 1)) as u64);
 const PROBES_MAX: u32 = 3;
-/// A connection of HTTP/1.1 is closed if its client takes no bytes for this time. This also limits the time for probes.
-#[cfg(target_os = "linux")]
-const UNREAD_MS_MAX: u32 = 20_000;
 const STRANGER_PAUSE: Duration = Duration::from_millis(1);
 
 /// A connection that counts towards the limit of its port.
@@ -122,7 +119,7 @@ impl Connection {
         if self.is_http1.is_none() {
             let is_http1 = *self.is_http1.insert(!bytes.starts_with(b"PRI"));
             // Without the probes, a waiter whose machine has died would stay in its line.
-            if is_http1 && let Err(error) = probe_when_idle(stream.socket()) {
+            if is_http1 && let Err(error) = set_tcp_timeouts(stream.socket()) {
                 tracing::debug!(%error, "cannot turn on TCP keep-alive");
             }
         }
@@ -140,13 +137,13 @@ fn is_closed(stream: &TcpStream) -> bool {
     poll(&mut [PollFd::new(stream, closed)], Some(&Timespec::default())) == Ok(1)
 }
 
-fn probe_when_idle(stream: &TcpStream) -> rustix::io::Result<()> {
+fn set_tcp_timeouts(stream: &TcpStream) -> rustix::io::Result<()> {
     sockopt::set_tcp_keepidle(stream, PROBE_INTERVAL)?;
     sockopt::set_tcp_keepintvl(stream, PROBE_INTERVAL)?;
     sockopt::set_tcp_keepcnt(stream, PROBES_MAX)?;
-    // The system of a client that hangs still answers the probes.
+    // The probes do not detect a client that hangs, because its kernel answers them.
     #[cfg(target_os = "linux")]
-    sockopt::set_tcp_user_timeout(stream, UNREAD_MS_MAX)?;
+    sockopt::set_tcp_user_timeout(stream, limits::HTTP1_SILENT_MS)?;
     sockopt::set_socket_keepalive(stream, true)
 }
 

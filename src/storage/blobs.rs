@@ -43,7 +43,9 @@ impl LogEngine {
             Self::Sqlite => {
                 return Err(StorageError::Io {
                     file: format!("{}/{}", disk.location(), self.file()),
-                    reason: crate::config::ConfigError::NoSqlite.to_string(),
+                    reason:
+                        "this data directory uses SQLite, but this kapu has none; use a build with `--features sqlite`"
+                            .to_owned(),
                 });
             }
         })

@@ -1,4 +1,4 @@
-//! Opening a data directory: both files are compared with the identity of the node and with each other.
+//! Opening a data directory: its files are compared with the identity of the node and with each other.
 //!
 //! If the directory may belong to another node, the node does not start, and the error contains both values. Each start
 //! first stores a new incarnation, so that two runs of a node can always be distinguished.
@@ -130,11 +130,11 @@ pub struct Opened {
     /// The founders of the cluster, independent of the current settings.
     pub initial_membership: Membership,
     /// Completes when all handles of `log` and `state`, including snapshots, are dropped, all their writes are done,
-    /// and both files are closed.
+    /// and all files are closed.
     pub closed: BoxFuture<'static, ()>,
 }
 
-/// The names of the files with the data of a node. A directory has only one of those of the engines.
+/// The names of the data files. This includes the file of each log engine; a directory contains only one of these.
 pub fn file_names() -> impl Iterator<Item = &'static str> {
     [LOG_FILE, STATE_FILE]
         .into_iter()
@@ -333,11 +333,10 @@ fn start_log(env: &Env, log: &NamedDatabase, identity: &Identity, options: &Opti
         check_epoch(log, &*blobs, starts)?;
         let last_blob = blobs.seqs().end - 1;
         let at_last_start = meta.lives()?.last().map_or(0, |life| life.commits);
-        let known = at_last_start.max(LogFile::last_blob_at_stop(log, &transaction)?);
-        if known > last_blob {
-            let reason = format!("group commits {} to {known} are missing", last_blob + 1);
-            return Err(StorageError::corrupt(blobs.file(), reason));
-        }
+        check_commits(
+            &*blobs,
+            at_last_start.max(LogFile::last_blob_at_stop(log, &transaction)?),
+        )?;
         let incarnation = meta.count_start(env.rng("incarnation").random(), last_blob)?;
         blobs.start(incarnation.starts())?;
         Start {
@@ -378,6 +377,18 @@ fn check_epoch(log: &NamedDatabase, blobs: &dyn Blobs, starts: u64) -> Result<()
     if epoch > starts + 1 {
         let reason = format!("it is older than {}", blobs.file());
         return Err(log.corrupt(reason));
+    }
+    Ok(())
+}
+
+/// Checks that the blobs reach the last group commit that an earlier start or stop has recorded.
+fn check_commits(blobs: &dyn Blobs, recorded: u64) -> Result<(), StorageError> {
+    let last = blobs.seqs().end - 1;
+    if last < recorded {
+        let reason = format!(
+            "it ends at group commit {last}, but {LOG_FILE} has recorded {recorded}, so it is damaged or an older copy"
+        );
+        return Err(StorageError::corrupt(blobs.file(), reason));
     }
     Ok(())
 }

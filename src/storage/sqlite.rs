@@ -192,7 +192,7 @@ fn connect(path: &Path) -> rusqlite::Result<Connection> {
     connection.pragma_update(None, "journal_mode", "WAL")?;
     connection.pragma_update(None, "synchronous", "FULL")?;
     connection.pragma_update(None, "wal_autocheckpoint", 0)?;
-    // The log grows while another program reads the database. It shrinks again after that.
+    // The `-wal` file grows while another program reads the database. This limit lets it shrink afterwards.
     connection.pragma_update(None, "journal_size_limit", number(4 * CHECKPOINT_BYTES as u64))?;
     Ok(connection)
 }

@@ -43,6 +43,7 @@ fn commit(opened: &Opened, index: u64) {
 
 /// Symptom: after a clean stop, a single node accepted a copy of this file from the same run, and repeated tokens.
 #[test]
+#[expect(clippy::disallowed_methods, reason = "an operator copies a file")]
 fn an_older_copy_of_the_recent_commits_is_refused_after_a_clean_stop() {
     for (engine, name) in [
         (LogEngine::Ring, "log.blobs"),
@@ -61,7 +62,10 @@ fn an_older_copy_of_the_recent_commits_is_refused_after_a_clean_stop() {
         let env = env_with_threads(FileDisk::new(files.directory.path()));
         let opened = storage::open_with(&env, &identity(PARTITIONS), no_failure(), small_options());
         let error = opened.err().expect(name).to_string();
-        assert!(error.contains("group commits 2 to 2 are missing"), "{error}");
+        assert!(
+            error.contains("ends at group commit 1, but log.redb has recorded 2"),
+            "{error}"
+        );
     }
 }
 
@@ -99,9 +103,9 @@ fn a_lost_file_of_recent_commits_is_refused() {
         drop(file);
         let env = env_with_threads(FileDisk::new(files.directory.path()));
         let opened = storage::open_with(&env, &identity(PARTITIONS), no_failure(), small_options());
-        // The engine must find it. The number of group commits is known only after a clean stop.
+        // The engine itself must detect the damage: after a crash, the number of commits is not known.
         assert!(
-            matches!(&opened, Err(StorageError::Corrupt { reason, .. }) if !reason.contains("group commits")),
+            matches!(&opened, Err(StorageError::Corrupt { reason, .. }) if !reason.contains("has recorded")),
             "{name}: {:?}",
             opened.err()
         );

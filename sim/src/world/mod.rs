@@ -34,15 +34,16 @@ pub fn true_ns() -> u64 {
 /// madsim's own sleep takes at least a millisecond. It also sets another timer at each poll, and these timers wake the
 /// task even after the sleep was dropped. Such wake-ups cost time, and they would hide one that kapu has lost.
 pub async fn true_sleep(duration: Duration) {
-    let (ring, rung) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     after(duration, move || {
         // The send fails if the sleep was dropped.
-        let _ = ring.send(());
+        let _ = sender.send(());
     });
-    let _ = rung.await;
+    let _ = receiver.await;
 }
 
-/// Calls `action` after this true time, outside of any task. It must not set a timer: madsim has locked them.
+/// Calls `action` after this true time, outside of any task. `action` must not start a timer, because madsim holds the
+/// mutex of its timers during the call.
 fn after(duration: Duration, action: impl FnOnce() + Send + Sync + 'static) {
     let time = TimeHandle::current();
     let mut sleep = pin!(time.sleep(duration));
@@ -71,7 +72,7 @@ mod tests {
 
     /// A task that kapu forgets to wake must stay asleep, so that a run finds the fault.
     #[test]
-    fn a_dropped_sleep_wakes_nobody() {
+    fn a_dropped_sleep_wakes_no_task() {
         madsim::runtime::Runtime::new().block_on(async {
             let mut short = Box::pin(true_sleep(Duration::from_micros(10)));
             assert!(futures_util::future::poll_immediate(&mut short).await.is_none());

@@ -1,7 +1,7 @@
 //! Notices that the files of a running node were deleted, moved or replaced.
 //!
-//! The node still writes to its open files, but the next start would not find them. It only warns: its process may have
-//! the last copy of the locks.
+//! The node still writes to its open files, but the next start would not find them. It does not stop, because these
+//! files may be the last copy of the locks.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
@@ -49,7 +49,7 @@ fn file_id(path: &Path) -> std::io::Result<FileId> {
     path.metadata().map(|file| (file.dev(), file.ino()))
 }
 
-/// Other errors say nothing about the file.
+/// Whether the path is missing or names another file. Other errors do not count as a loss.
 fn is_lost(path: &Path, id: FileId) -> bool {
     file_id(path).map_or_else(|error| error.kind() == ErrorKind::NotFound, |found| found != id)
 }
