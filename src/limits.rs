@@ -352,7 +352,7 @@ pub const PEER_CONNECTIONS_MAX: usize = 512;
 pub const DESCRIPTORS_RESERVED: usize = 2 * PEER_CONNECTIONS_MAX;
 /// The maximum time in which a new connection must start HTTP, in milliseconds. After that it is closed.
 pub const CONNECTION_START_MS: u64 = 5000;
-/// A connection of HTTP/1.1 is closed if its client answers no TCP probe, or does not read its reply, for this time.
+/// A connection of HTTP/1.1 is closed if its client answers no TCP probe, or has no room for more bytes, for this time.
 pub const HTTP1_SILENT_MS: u32 = 20_000;
 /// The connections that wait until a port accepts them. Above it, a client waits a second for each new attempt. The
 /// default of 128 is too low when all clients of a dead node arrive together.

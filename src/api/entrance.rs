@@ -13,13 +13,13 @@ use super::forced::Notices;
 use super::metrics::Exporter;
 use super::port::Port;
 use super::principal::Principal;
+use super::streams::StreamTask;
 use super::telemetry::Telemetry;
 use crate::admin::{AdminCaller, AdminReply, AdminRequest};
 use crate::client::proxy::Proxy;
 use crate::client::{CallOptions, Caller, Client, ClientEnv, ClientError};
 use crate::clock::{BoxFuture, SystemClock};
 use crate::config::CLIENT_ADDRESS_DEFAULT;
-use crate::env::Spawn;
 use crate::error::{AdminError, CallError, Denied, NotLeader, RequestError};
 use crate::lock::{Command, ForcedRelease, HoldId, Outcome, Request};
 use crate::security::Access;
@@ -98,9 +98,9 @@ impl Entrance {
         )
     }
 
-    /// Starts the tasks of calls.
-    pub fn spawner(&self) -> &Arc<dyn Spawn> {
-        &self.port.options.spawn
+    /// Starts a task for the requests of a stream.
+    pub fn stream_task(&self) -> StreamTask {
+        StreamTask::start(&*self.port.options.spawn)
     }
 
     pub fn node(&self) -> NodeId {

@@ -1,33 +1,58 @@
-//! The requests of the streams of Kahuna and etcd.
+//! Runs the requests of a stream in a task.
 //!
-//! The transport polls a stream of replies only while its client reads. So each request runs in a task: otherwise it
-//! would never end, and would count towards the limits that all clients of the node share.
+//! The transport polls a stream of replies only while its client reads. A request inside of that stream would never
+//! end, and would count towards the limits that all clients of the node share.
 
-use std::sync::Arc;
-
-use futures_util::{Stream, TryStreamExt as _};
-use tokio::sync::oneshot;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
+use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
+use crate::clock::BoxFuture;
 use crate::env::Spawn;
 use crate::limits;
 
-/// Answers the requests in any order. An error ends the stream, and the end of the stream cancels its requests.
+/// The task for the requests of one stream. Dropping this cancels them.
+///
+/// They start in the order in which they arrive, so an unlock follows the lock request before it. A task for each
+/// request would not keep that order. The caller limits their number.
+pub struct StreamTask(mpsc::UnboundedSender<BoxFuture<'static, ()>>);
+
+impl StreamTask {
+    pub fn start(spawn: &dyn Spawn) -> Self {
+        let (sender, mut arrived) = mpsc::unbounded_channel();
+        let task = async move {
+            let mut running = FuturesUnordered::new();
+            loop {
+                tokio::select! {
+                    biased;
+                    Some(()) = running.next() => {}
+                    next = arrived.recv() => match next {
+                        Some(request) => running.push(request),
+                        None => return,
+                    },
+                }
+            }
+        };
+        spawn.spawn("requests of a stream", Box::pin(task));
+        Self(sender)
+    }
+
+    pub fn run(&self, request: impl Future<Output = ()> + Send + 'static) {
+        // The send fails only if the runtime has stopped.
+        let _ = self.0.send(Box::pin(request));
+    }
+}
+
+/// Replies in any order. An error ends the stream, and the end of the stream cancels its requests.
 pub fn answer_each<R, T: Send + 'static, F: Future<Output = Result<T, Status>> + Send + 'static>(
-    spawn: Arc<dyn Spawn>,
+    task: StreamTask,
     requests: impl Stream<Item = Result<R, Status>>,
     answer: impl Fn(R) -> F,
 ) -> impl Stream<Item = Result<T, Status>> {
     let start = move |request| {
-        let (work, (mut sender, reply)) = (answer(request), oneshot::channel());
-        let task = async move {
-            tokio::select! {
-                biased;
-                () = sender.closed() => {}
-                result = work => drop(sender.send(result)),
-            }
-        };
-        spawn.spawn("request of a stream", Box::pin(task));
+        let (work, (sender, reply)) = (answer(request), oneshot::channel());
+        task.run(async { drop(sender.send(work.await)) });
         async {
             reply
                 .await
@@ -39,7 +64,7 @@ pub fn answer_each<R, T: Send + 'static, F: Future<Output = Result<T, Status>> +
 
 #[cfg(test)]
 mod tests {
-    use futures_util::{FutureExt as _, StreamExt as _, stream};
+    use futures_util::{FutureExt as _, stream};
 
     use super::*;
     use crate::env::TokioSpawn;
@@ -48,7 +73,7 @@ mod tests {
     fn two_requests() -> ([oneshot::Sender<u8>; 2], impl Stream<Item = Result<u8, Status>>) {
         let ((first, one), (second, two)) = (oneshot::channel(), oneshot::channel());
         let answer = |reply: oneshot::Receiver<u8>| reply.map(|reply| Ok(reply.unwrap()));
-        let replies = answer_each(Arc::new(TokioSpawn), stream::iter([Ok(one), Ok(two)]), answer);
+        let replies = answer_each(StreamTask::start(&TokioSpawn), stream::iter([Ok(one), Ok(two)]), answer);
         ([first, second], replies)
     }
 
@@ -58,10 +83,23 @@ mod tests {
         let ((mut running, is_running), (go, may_end)) = (oneshot::channel::<()>(), oneshot::channel::<()>());
         let answer = async |(_is_running, may_end): (_, oneshot::Receiver<()>)| Ok(may_end.await);
         let requests = stream::iter([Ok((is_running, may_end))]);
-        let mut replies = Box::pin(answer_each(Arc::new(TokioSpawn), requests, answer));
+        let mut replies = Box::pin(answer_each(StreamTask::start(&TokioSpawn), requests, answer));
         assert!(replies.next().now_or_never().is_none());
         go.send(()).unwrap();
         running.closed().await;
+    }
+
+    /// Symptom: with several threads, an unlock overtook the lock request before it, and the lock stayed held.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn requests_start_in_their_order() {
+        let (started, mut order) = mpsc::unbounded_channel();
+        let requests = stream::iter((0..1_000).map(move |number| Ok((number, started.clone()))));
+        let answer = async |(number, started): (u32, mpsc::UnboundedSender<u32>)| Ok(started.send(number));
+        let replies = answer_each(StreamTask::start(&TokioSpawn), requests, answer);
+        TokioSpawn.spawn("stream", Box::pin(replies.for_each(async |_| ())));
+        for number in 0..1_000 {
+            assert_eq!(order.recv().await, Some(number));
+        }
     }
 
     /// Symptom: a lease of etcd in a partition without a leader delayed the replies for all other leases.

@@ -78,7 +78,7 @@ impl pb::lease_server::Lease for EtcdApi {
         let etcd = Etcd::of(&requests);
         let entrance = etcd.entrance.clone();
         let renew = move |request: pb::LeaseKeepAliveRequest| etcd.clone().renew(request.id);
-        let renewals = answer_each(entrance.spawner().clone(), requests.into_inner(), renew);
+        let renewals = answer_each(entrance.stream_task(), requests.into_inner(), renew);
         Ok(Response::new(entrance.replies(renewals)))
     }
 

@@ -1,7 +1,7 @@
 //! One pipeline stream: each reply is sent as soon as its outcome is known, in any order.
 //!
 //! The reply stream reads the requests itself whenever the transport polls it, so a pipeline needs no task, lock or
-//! wake-up of its own; only a forwarded request has a task. A request is in progress from when it is read until its
+//! wake-up of its own; only forwarded requests need a task. A request is in progress from when it is read until its
 //! reply was given to the transport. At the limit no more requests are read, and HTTP/2 flow control slows the client
 //! down. Requests are not cancelled: if the client disconnects, they may still take effect. But forwarded requests that
 //! wait for a lock leave its line.
@@ -20,6 +20,7 @@ use tonic::{Status, Streaming};
 use crate::api::backend::DROPPED;
 use crate::api::entrance::{Answered, Entrance};
 use crate::api::forced::Notices;
+use crate::api::streams::StreamTask;
 use crate::clock::BoxFuture;
 use crate::error::{Overloaded, RequestError};
 use crate::limits;
@@ -46,6 +47,8 @@ pub(super) struct Pipeline {
     ready: mpsc::UnboundedReceiver<(Kind, pb::PipelineReply)>,
     notices: Notices,
     reply_queue: ReplyQueue,
+    /// Runs the requests that may be forwarded; `None` until the first one. Each puts its reply into the queue.
+    forwards: Option<StreamTask>,
     /// The error that ended the requests; returned after the last reply.
     broken: Option<Status>,
 }
@@ -118,6 +121,7 @@ impl Pipeline {
             ready,
             notices,
             reply_queue,
+            forwards: None,
             broken: None,
         }
     }
@@ -165,21 +169,15 @@ impl Pipeline {
         }
     }
 
-    /// Forwards a request in a task, which ends with the pipeline. The pipeline itself is not polled while its client
-    /// does not read, and the request would count towards the limits of the node for all that time.
-    fn forward(&self, request: Request, timeout: Duration, trace: Option<Trace>, answer: PendingReply) {
-        let (entrance, queue) = (self.entrance.clone(), self.reply_queue.clone());
-        let task = async move {
-            tokio::select! {
-                biased;
-                () = queue.closed() => {}
-                result = trace::poll_in(trace, entrance.request(request, timeout)) => match result {
-                    Ok(Answered { outcome, leader }) => answer.send(&Ok(outcome), leader),
-                    Err(error) => answer.send(&Err(error), None),
-                },
+    fn forward(&mut self, request: Request, timeout: Duration, trace: Option<Trace>, answer: PendingReply) {
+        let entrance = self.entrance.clone();
+        let task = self.forwards.get_or_insert_with(|| entrance.stream_task());
+        task.run(async move {
+            match trace::poll_in(trace, entrance.request(request, timeout)).await {
+                Ok(Answered { outcome, leader }) => answer.send(&Ok(outcome), leader),
+                Err(error) => answer.send(&Err(error), None),
             }
-        };
-        self.entrance.spawner().spawn("forward", Box::pin(task));
+        });
     }
 
     /// Checks the cluster of a request, and remembers it if later requests for it need no check.

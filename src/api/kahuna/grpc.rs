@@ -147,7 +147,7 @@ impl Locker for LockerApi {
     ) -> Result<Response<Self::BatchClientLockRequestsStream>, Status> {
         let (entrance, sender) = (Entrance::of(&requests), Entrance::of(&requests));
         let answer = move |request| Self.answer(sender.clone(), request);
-        let answers = answer_each(entrance.spawner().clone(), requests.into_inner(), answer);
+        let answers = answer_each(entrance.stream_task(), requests.into_inner(), answer);
         Ok(Response::new(entrance.replies(answers)))
     }
 }
