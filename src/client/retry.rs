@@ -59,6 +59,8 @@ pub enum Next {
 /// - At most one attempt in a row follows a hint without a pause.
 pub struct Retry {
     start: Duration,
+    /// The beginning of the current attempt.
+    attempt_start: Duration,
     timeout: Duration,
     /// The timeout of an attempt, if the request waits for a lock or for events: a node then answers late on purpose.
     waiting_timeout: Option<Duration>,
@@ -91,6 +93,7 @@ impl Retry {
     pub const fn new(request: &Request, now: Duration, timeout: Duration) -> Self {
         Self {
             start: now,
+            attempt_start: now,
             timeout,
             waiting_timeout: None,
             slow: BTreeMap::new(),
@@ -150,11 +153,7 @@ impl Retry {
         rng: &mut impl Rng,
     ) -> Next {
         self.see(endpoint, &error);
-        // `Unknown` can mean that a forwarded request has timed out. The client cannot distinguish its other causes.
-        if matches!(
-            error,
-            CallError::Lost { .. } | CallError::Request(RequestError::Expired | RequestError::Unknown(_))
-        ) {
+        if self.was_too_short(endpoint, &error, now) {
             *self.slow.entry(endpoint.to_owned()).or_default() += 1;
         }
         let final_ = match error.unauthenticated() {
@@ -175,10 +174,23 @@ impl Retry {
         } else {
             self.backoff.pause(rng)
         };
-        match now.saturating_add(pause) >= self.deadline() {
+        self.attempt_start = now.saturating_add(pause);
+        match self.attempt_start >= self.deadline() {
             true => Next::GiveUp,
             false if self.followed => Next::Follow,
             false => Next::Pause(pause),
+        }
+    }
+
+    /// Whether the attempt that has failed at `now` needed more time.
+    fn was_too_short(&self, endpoint: &str, error: &CallError, now: Duration) -> bool {
+        match error {
+            CallError::Lost { .. } | CallError::Request(RequestError::Expired) => true,
+            // A node that forwards gives up shortly before the timeout. An earlier reply has another cause.
+            CallError::Request(RequestError::Unknown(_)) => {
+                now.saturating_sub(self.attempt_start) >= self.attempt_timeout(endpoint, self.attempt_start) / 4 * 3
+            }
+            _ => false,
         }
     }
 

@@ -224,8 +224,12 @@ fn an_attempt_that_expired_in_the_queue_of_a_node_is_followed_by_a_longer_one() 
 /// Symptom: with syncs of one second, the `Lock` of etcd failed on a free lock.
 #[test]
 fn an_attempt_that_a_forwarding_node_has_given_up_is_followed_by_a_longer_one() {
-    let mut retry = Retry::new(&command(), ms(0), ms(60_000));
-    let error = CallError::Request(RequestError::Unknown("the leader has not replied"));
-    retry.failed("a:1", error, false, ms(0), &mut rng(1, "pauses"));
-    assert_eq!(retry.attempt_timeout("a:1", ms(0)), ms(4000));
+    let next_timeout = |took| {
+        let mut retry = Retry::new(&command(), ms(0), ms(60_000));
+        let error = CallError::Request(RequestError::Unknown("any reason"));
+        retry.failed("a:1", error, false, ms(took), &mut rng(1, "pauses"));
+        retry.attempt_timeout("a:1", ms(took))
+    };
+    assert_eq!(next_timeout(1875), ms(4000));
+    assert_eq!(next_timeout(100), ms(2000), "the leader has changed");
 }
