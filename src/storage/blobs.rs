@@ -17,6 +17,9 @@ use crate::config::LogEngine;
 use crate::env::Disk;
 use crate::types::StorageId;
 
+/// The second file of the engine `sqlite`, with its latest blobs.
+pub(super) const SQLITE_WAL_FILE: &str = "blobs.sqlite-wal";
+
 impl LogEngine {
     /// The name of the file with the blobs.
     pub(super) const fn file(self) -> &'static str {

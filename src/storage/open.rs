@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rand::RngExt as _;
 
-use super::blobs::Blobs;
+use super::blobs::{Blobs, SQLITE_WAL_FILE};
 use super::log::{CollectBounds, Logs};
 use super::redb::database::NamedDatabase;
 use super::redb::log_file::{LogFile, lost_log};
@@ -134,11 +134,10 @@ pub struct Opened {
     pub closed: BoxFuture<'static, ()>,
 }
 
-/// The names of the data files. This includes the file of each log engine; a directory contains only one of these.
+/// The names of the data files. This includes those of all log engines; a directory has those of only one.
 pub fn file_names() -> impl Iterator<Item = &'static str> {
-    [LOG_FILE, STATE_FILE]
-        .into_iter()
-        .chain(LogEngine::ALL.map(LogEngine::file))
+    let engines = LogEngine::ALL.map(LogEngine::file);
+    [LOG_FILE, STATE_FILE, SQLITE_WAL_FILE].into_iter().chain(engines)
 }
 
 /// Opens the data directory of `env`, or creates it, and starts the tasks that write.

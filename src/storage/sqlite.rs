@@ -11,7 +11,7 @@ use std::sync::{Mutex, MutexGuard};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OptionalExtension as _};
 
-use super::blobs::Blobs;
+use super::blobs::{Blobs, SQLITE_WAL_FILE};
 use super::named_file::NamedFile;
 use super::{StorageError, lock};
 use crate::config::LogEngine;
@@ -199,7 +199,7 @@ fn connect(path: &Path) -> rusqlite::Result<Connection> {
 
 /// The content of the log of `SQLite`.
 fn read_log(disk: &dyn Disk) -> Result<Vec<u8>, StorageError> {
-    let file = NamedFile::open(disk, &format!("{}-wal", LogEngine::Sqlite.file()))?;
+    let file = NamedFile::open(disk, SQLITE_WAL_FILE)?;
     let length = usize::try_from(file.len()?).expect("the log fits into memory");
     let mut log = vec![0; length];
     file.read(0, &mut log)?;

@@ -53,6 +53,10 @@ fn an_older_copy_of_the_recent_commits_is_refused_after_a_clean_stop() {
         let mut files = Files::new();
         files.engine = Some(engine);
         let (opened, path) = (files.open(), files.directory.path().join(name));
+        assert!(
+            storage::file_names().any(|known| known == name),
+            "a running node must watch {name}"
+        );
         commit(&opened, 1);
         let copy = std::fs::read(&path).unwrap();
         commit(&opened, 2);
