@@ -36,8 +36,9 @@ pub fn watch(data_dir: &Path, warnings: Warnings) -> impl Future<Output = ()> + 
             match lost {
                 None => tracing::info!("the files of the data directory are back"),
                 Some((_, path)) => tracing::error!(
-                    "{} was deleted, moved or replaced, so this node loses its data when it stops. If it was moved, move it back. Otherwise \
-                     run `kapu backup` now. In a cluster, then add a new node with `kapu serve --join`, and remove this one with `kapu node remove`",
+                    "{} was deleted, moved or replaced, so this node loses its data when it stops. Run `kapu backup` now. In a cluster, then \
+                     add a new node with `kapu serve --join`, and remove this one with `kapu node remove`. Never start this node on a copy, such as \
+                     one that `mv` has made on another file system: it lacks the latest locks",
                     path.display()
                 ),
             }
