@@ -303,8 +303,7 @@ impl ClusterView {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let partitions = self.partitions().len();
-        let has_leader = |partition| self.leader(partition).is_some();
-        partitions > 0 && self.led() == partitions && self.system().is_none_or(has_leader)
+        partitions > 0 && self.led() == partitions && !self.lacks_system_leader()
     }
 }
 
