@@ -7,7 +7,7 @@ use super::pb::batch_client_lock_request::Payload as Asked;
 use super::pb::batch_client_lock_response::Payload as Answer;
 use super::pb::locker_server::{Locker, LockerServer};
 use super::pb::{self, BatchType};
-use super::{Call, Operation, Refusal, Reply, reply};
+use super::{Call, Failure, Operation, Reply, reply};
 use crate::api::entrance::{Entrance, Replies};
 use crate::api::grpc::timeout_of;
 use crate::api::streams::answer_each;
@@ -20,7 +20,7 @@ pub fn add(routes: Routes) -> Routes {
 
 struct LockerApi;
 
-fn without_reason(Refusal(kind, reason): Refusal) -> Reply {
+fn without_reason(Failure(kind, reason): Failure) -> Reply {
     tracing::debug!("a call of Kahuna gets the type {}: {reason}", kind.as_str_name());
     reply(kind)
 }

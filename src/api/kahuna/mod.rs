@@ -44,15 +44,15 @@ struct Call<'a> {
 type Reply = pb::GetLockResponse;
 
 /// A call without an outcome: the type of its response, and the reason, for which the protocol has no field.
-struct Refusal(ResponseType, String);
+struct Failure(ResponseType, String);
 
-impl Refusal {
+impl Failure {
     fn invalid(reason: impl ToString) -> Self {
         Self(ResponseType::InvalidInput, reason.to_string())
     }
 }
 
-impl From<RequestError> for Refusal {
+impl From<RequestError> for Failure {
     fn from(error: RequestError) -> Self {
         let kind = match &error {
             RequestError::InvalidInput(_) => ResponseType::InvalidInput,
@@ -66,7 +66,7 @@ impl From<RequestError> for Refusal {
 }
 
 impl Call<'_> {
-    async fn answer(self, entrance: &Entrance, timeout: Duration) -> Result<Reply, Refusal> {
+    async fn answer(self, entrance: &Entrance, timeout: Duration) -> Result<Reply, Failure> {
         let Answered { outcome, leader } = entrance.request(self.request()?, timeout).await?;
         Ok(Reply {
             // Clients may send their next call to this URL.
@@ -75,11 +75,11 @@ impl Call<'_> {
         })
     }
 
-    fn request(&self) -> Result<Request, Refusal> {
+    fn request(&self) -> Result<Request, Failure> {
         let (resource, hold) = (self.name()?, HoldId::Any);
         let ttl_ms = |expires_ms| {
             let checked = check_ttl(u64::try_from(expires_ms).unwrap_or_default());
-            checked.map_err(|error| Refusal::invalid(format_args!("expiresMs is {expires_ms}: {error}")))
+            checked.map_err(|error| Failure::invalid(format_args!("expiresMs is {expires_ms}: {error}")))
         };
         Ok(match self.operation {
             Operation::TryLock { expires_ms } => {
@@ -101,28 +101,28 @@ impl Call<'_> {
         })
     }
 
-    fn owner(&self) -> Result<Owner, Refusal> {
-        let owner = Owner::new(self.owner).map_err(Refusal::invalid)?;
+    fn owner(&self) -> Result<Owner, Failure> {
+        let owner = Owner::new(self.owner).map_err(Failure::invalid)?;
         match owner.session() {
             None => Ok(owner),
-            Some(_) => Err(Refusal::invalid(
+            Some(_) => Err(Failure::invalid(
                 "this owner is the name of a session; choose another one",
             )),
         }
     }
 
     /// The name of the lock in kapu.
-    fn name(&self) -> Result<Resource, Refusal> {
-        let name = Resource::new(self.resource).map_err(Refusal::invalid)?;
+    fn name(&self) -> Result<Resource, Failure> {
+        let name = Resource::new(self.resource).map_err(Failure::invalid)?;
         match LockDurability::try_from(self.durability) {
             Ok(LockDurability::Ephemeral) => {
-                Resource::new(&format!("{EPHEMERAL_PREFIX}{name}")).map_err(Refusal::invalid)
+                Resource::new(&format!("{EPHEMERAL_PREFIX}{name}")).map_err(Failure::invalid)
             }
             Ok(LockDurability::Persistent) if !self.resource.starts_with(EPHEMERAL_PREFIX) => Ok(name),
-            Ok(LockDurability::Persistent) => Err(Refusal::invalid(format_args!(
+            Ok(LockDurability::Persistent) => Err(Failure::invalid(format_args!(
                 "the name of a persistent lock must not begin with {EPHEMERAL_PREFIX}"
             ))),
-            Err(_) => Err(Refusal::invalid(format_args!(
+            Err(_) => Err(Failure::invalid(format_args!(
                 "durability is {}; give 0 or 1",
                 self.durability
             ))),

@@ -7,7 +7,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Call, Operation, Refusal, Reply, reply};
+use super::{Call, Failure, Operation, Reply, reply};
 use crate::api::Entrance;
 use crate::api::rest::Json;
 use crate::service::TIMEOUT_DEFAULT;
@@ -45,7 +45,7 @@ fn route(operation: fn(i32) -> Operation) -> MethodRouter {
 async fn answer(entrance: Entrance, operation: Operation, body: Body) -> Json<Value> {
     let (reply, reason) = match execute(&entrance, operation, body).await {
         Ok(reply) => (reply, None),
-        Err(Refusal(kind, reason)) => (reply(kind), Some(reason)),
+        Err(Failure(kind, reason)) => (reply(kind), Some(reason)),
     };
     let mut json =
         json!({ "servedFrom": reply.served_from(), "type": reply.r#type, "fencingToken": reply.fencing_token });
@@ -59,12 +59,12 @@ async fn answer(entrance: Entrance, operation: Operation, body: Body) -> Json<Va
     Json(json)
 }
 
-async fn execute(entrance: &Entrance, operation: Operation, body: Body) -> Result<Reply, Refusal> {
+async fn execute(entrance: &Entrance, operation: Operation, body: Body) -> Result<Reply, Failure> {
     let owner = BASE64_STANDARD.decode(body.owner.unwrap_or_default());
     let call = Call {
         operation,
         resource: &body.resource.unwrap_or_default(),
-        owner: &owner.map_err(|error| Refusal::invalid(format_args!("the owner is not in base64: {error}")))?,
+        owner: &owner.map_err(|error| Failure::invalid(format_args!("the owner is not in base64: {error}")))?,
         durability: body.durability,
     };
     call.answer(entrance, TIMEOUT_DEFAULT).await
