@@ -21,6 +21,7 @@ use crate::node::handle::Inner;
 use crate::node::join::map_node;
 use crate::node::map::{self, OnMap};
 use crate::node::partitions::ActorStart;
+use crate::node::recovery::{RecoverError, other_members};
 use crate::node::roster::NodeRoster;
 use crate::node::{Node, NodeFailure, NodeHandle, Running, StartError, checks, housekeeping, ticker};
 use crate::partition::actor::{OnFailure, OnMembers};
@@ -62,7 +63,7 @@ impl NodeBuilder {
     async fn launch(self) -> Result<(Node, Tasks), StartError> {
         let (env, config) = (self.env, self.config.checked()?);
         let failure = FailureCell::new();
-        let opened = open_storage(&env, &config, self.storage, &failure)?;
+        let opened = open_storage(&env, &config, self.storage, &failure).await?;
         let own = own_node(&config, &opened);
         let gate = gate(&config, &opened, &failure);
         let (stop, stopped) = watch::channel(false);
@@ -213,7 +214,7 @@ fn end_doubts(gate: Gate, clock: Arc<dyn Clock>, stopped: watch::Receiver<bool>)
     })
 }
 
-fn open_storage(
+async fn open_storage(
     env: &Env,
     config: &NodeConfig,
     own: Option<OpenStorage>,
@@ -236,7 +237,24 @@ fn open_storage(
         ignore_refusal: config.ignore_refusal,
         ..storage::Options::default()
     };
-    storage::open_with(env, &identity, on_failure, options)
+    let open = |options| storage::open_with(env, &identity, Arc::clone(&on_failure), options);
+    match open(options) {
+        Err(StorageError::Copied { .. }) if !is_alone(env).await? => open(storage::Options {
+            accept_copy: true,
+            ..options
+        }),
+        opened => opened,
+    }
+}
+
+/// Whether the data directory is that of the only node of a cluster. Otherwise the other nodes know how many commits
+/// this one has made, and refuse a copy that lacks some.
+async fn is_alone(env: &Env) -> Result<bool, StorageError> {
+    match other_members(env).await {
+        Ok(others) => Ok(others.is_empty()),
+        Err(RecoverError::Storage(error)) => Err(error),
+        Err(_) => Ok(false),
+    }
 }
 
 /// What this node says of itself to its peers.

@@ -12,6 +12,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::UNIX_EPOCH;
 
 use crate::env::{BoxFuture, Disk, DiskFile};
 
@@ -77,6 +78,12 @@ fn sync_directory(directory: &Path) -> io::Result<()> {
         Some(parent) => File::open(parent)?.sync_all(),
         None => Ok(()),
     }
+}
+
+/// When a file was created, in microseconds since 1970, if its file system records that.
+pub(super) fn created_us(path: &Path) -> Option<u64> {
+    let created = path.metadata().ok()?.created().ok()?;
+    u64::try_from(created.duration_since(UNIX_EPOCH).ok()?.as_micros()).ok()
 }
 
 /// An open file with an exclusive lock.

@@ -296,6 +296,16 @@ pub enum StorageError {
         /// The reason of the other nodes, and what to do.
         reason: String,
     },
+    /// The directory may be an outdated copy.
+    #[error(
+        "{directory} is a copy of a data directory whose node was running or had crashed. It may lack the latest locks, so fencing tokens \
+         could repeat. Start the node on the original, if that exists. If the copy was made after the last run of the node had ended, start it once \
+         with --ignore-refusal. Otherwise, or if you are not sure, run `kapu recover --data-dir {directory}`"
+    )]
+    Copied {
+        /// The data directory.
+        directory: String,
+    },
     /// The cluster of the directory uses a feature level that this version does not know.
     #[error(
         "{file} uses features of level {level}, and this kapu knows them up to level {}; start the newer kapu that wrote it",

@@ -10,8 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rand::RngExt as _;
 
 use super::blobs::{Blobs, SQLITE_WAL_FILE};
+use super::file::created_us;
 use super::log::{CollectBounds, Logs};
 use super::redb::database::NamedDatabase;
+use super::redb::last_run::LastRun;
 use super::redb::log_file::{LogFile, lost_log};
 use super::redb::meta::Meta;
 use super::redb::state::RedbState;
@@ -74,8 +76,10 @@ pub struct Options {
     pub log_blob_bytes_max: usize,
     /// The maximum number of obsolete rows that one transaction removes.
     pub leftover_rows_max: usize,
-    /// Delete a stored refusal of the directory.
+    /// Delete a stored refusal of the directory, and accept it also if it is a copy.
     pub ignore_refusal: bool,
+    /// Accept a copy of a directory whose node had not stopped cleanly.
+    pub accept_copy: bool,
     /// Whether the directory is opened to recover its cluster, and not to run a node.
     pub is_recovery: bool,
 }
@@ -90,6 +94,7 @@ impl Default for Options {
             log_blob_bytes_max: limits::LOG_BLOB_BYTES_MAX,
             leftover_rows_max: limits::LEFTOVER_ROWS_MAX,
             ignore_refusal: false,
+            accept_copy: false,
             is_recovery: false,
         }
     }
@@ -332,10 +337,9 @@ fn start_log(env: &Env, log: &NamedDatabase, identity: &Identity, options: &Opti
         check_epoch(log, &*blobs, starts)?;
         let last_blob = blobs.seqs().end - 1;
         let at_last_start = meta.lives()?.last().map_or(0, |life| life.commits);
-        check_commits(
-            &*blobs,
-            at_last_start.max(LogFile::last_blob_at_stop(log, &transaction)?),
-        )?;
+        let mut last_run = LastRun::open(log, &transaction)?;
+        check_commits(&*blobs, at_last_start.max(last_run.last_blob()?))?;
+        check_original(env, engine, &mut last_run, options)?;
         let incarnation = meta.count_start(env.rng("incarnation").random(), last_blob)?;
         blobs.start(incarnation.starts())?;
         Start {
@@ -388,6 +392,24 @@ fn check_commits(blobs: &dyn Blobs, recorded: u64) -> Result<(), StorageError> {
             "it ends at group commit {last}, but {LOG_FILE} has recorded {recorded}, so it is damaged or an older copy"
         );
         return Err(StorageError::corrupt(blobs.file(), reason));
+    }
+    Ok(())
+}
+
+/// Checks that the directory is no copy that may lack the last commits.
+fn check_original(
+    env: &Env,
+    engine: LogEngine,
+    last_run: &mut LastRun<'_>,
+    options: &Options,
+) -> Result<(), StorageError> {
+    let file = env.disk.directory().map(|directory| directory.join(engine.file()));
+    let is_copy = last_run.start(file.and_then(|file| created_us(&file)))?;
+    if is_copy && (options.accept_copy || options.ignore_refusal) {
+        last_run.accept_copy()?;
+    } else if is_copy && !options.is_recovery {
+        let directory = env.disk.location();
+        return Err(StorageError::Copied { directory });
     }
     Ok(())
 }

@@ -265,3 +265,97 @@ async fn a_running_node_reports_that_its_data_directory_is_gone() {
     std::fs::rename(&elsewhere, single.data()).unwrap();
     until("the check passes again", is_well).await;
 }
+
+pub fn copy_directory(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).expect("a directory in a temporary one");
+    for file in std::fs::read_dir(from).expect("a data directory") {
+        let file = file.expect("a file");
+        std::fs::copy(file.path(), to.join(file.file_name())).expect("room for a copy");
+    }
+}
+
+impl Single {
+    /// Takes a lock, and returns its token.
+    async fn token(&self, name: &str) -> u64 {
+        let arguments = ["try-lock", name, "--owner=me", "--output=token", "--endpoints", &self.listen];
+        let token = async || {
+            String::from_utf8(run(kapu().args(arguments)).await.stdout)
+                .ok()?
+                .trim()
+                .parse()
+                .ok()
+        };
+        until("a lock is granted", token).await
+    }
+
+    /// Another node on a copy of the data directory.
+    fn copy(&self) -> Self {
+        let copy = Self::new();
+        copy_directory(&self.data(), &copy.data());
+        copy
+    }
+
+    /// Whether the file system records when a file was created. Without that, a node cannot recognize a copy.
+    fn can_recognize_copies(&self) -> bool {
+        let can = self
+            .directory
+            .path()
+            .metadata()
+            .is_ok_and(|file| file.created().is_ok());
+        if !can {
+            eprintln!("SKIPPED: this file system has no creation times");
+        }
+        can
+    }
+}
+
+/// Symptom: a single node repeated its tokens after `mv` had copied its directory to another file system while it ran.
+#[tokio::test]
+async fn a_copy_of_a_running_single_node_is_refused_until_it_is_recovered() {
+    let original = Single::new();
+    if !original.can_recognize_copies() {
+        return;
+    }
+    let mut node = original.start().await;
+    original.token("before").await;
+    // The files must not change during the copy.
+    node.signal(Signal::STOP);
+    let copy = original.copy();
+    node.signal(Signal::CONT);
+    let missing = original.token("after").await;
+    node.kill();
+
+    let recover = async |flag| {
+        run(kapu()
+            .args(["recover", flag, "--pause=1ms", "--data-dir"])
+            .arg(copy.data()))
+        .await
+    };
+    copy.refuses_with(78, &[], &["is a copy", "kapu recover"]).await;
+    let unconfirmed = recover("--end-pause").await;
+    assert!(stderr(&unconfirmed).contains("give --yes"), "{}", stderr(&unconfirmed));
+    copy.refuses_with(78, &[], &["is a copy"]).await;
+    assert!(recover("--yes").await.status.success());
+    let node = copy.start().await;
+    assert!(copy.token("after").await > missing);
+    node.signal(Signal::STOP);
+    copy.copy().refuses_with(78, &[], &["is a copy"]).await;
+}
+
+#[tokio::test]
+async fn a_copy_is_accepted_after_a_clean_stop_and_on_request_after_a_crash() {
+    let single = Single::used().await.copy();
+    if !single.can_recognize_copies() {
+        return;
+    }
+    // After a crash, the directory itself is accepted, also with another name.
+    single.start().await.kill();
+    let renamed = Single::new();
+    std::fs::rename(single.data(), renamed.data()).unwrap();
+    renamed.start().await.kill();
+
+    let copy = renamed.copy();
+    copy.refuses_with(78, &[], &["is a copy", "--ignore-refusal"]).await;
+    copy.cluster_id(&["--ignore-refusal"]).await;
+    copy.starts().await;
+}

@@ -1,9 +1,8 @@
 //! Nodes with a wrong cluster or a wrong disk: they report what to do, and healthy nodes are not affected.
 
-use std::path::Path;
-
 use kapu::types::NodeId;
 
+use crate::data_dir::copy_directory;
 use crate::harness::{Cluster, PARTITIONS, free_address};
 use crate::ledger::HELD;
 use crate::process::{stderr, until};
@@ -240,14 +239,6 @@ async fn a_new_node_joins_the_cluster_that_most_endpoints_belong_to() {
     assert_eq!(foreign_node.listed_nodes().await.len(), 1);
 }
 
-fn copy_directory(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("a directory in a temporary one");
-    for file in std::fs::read_dir(from).expect("a data directory") {
-        let file = file.expect("a file");
-        std::fs::copy(file.path(), to.join(file.file_name())).expect("room for a copy");
-    }
-}
-
 /// Symptom: a node that had run alone was started with `--join`, reported that it votes in all partitions, and served
 /// beside the real cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -281,4 +272,18 @@ async fn a_node_is_removed_from_the_cluster_that_is_meant_although_an_endpoint_i
     );
     assert_eq!(foreign_node.listed_nodes().await.len(), 3);
     assert_eq!(cluster.listed_nodes().await.len(), 2);
+}
+
+/// A single node refuses such a copy. Here the other nodes can check that it is complete.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_starts_on_a_copy_that_was_made_after_its_crash() {
+    let mut cluster = Cluster::start(3).await;
+    let (id, spare) = (NodeId(2), Cluster::planned(3, PARTITIONS));
+    cluster.kill(id);
+    copy_directory(&cluster.data_dir(id), &spare.data_dir(id));
+    cluster.wipe(id);
+    copy_directory(&spare.data_dir(id), &cluster.data_dir(id));
+    cluster.start_node_with(id, &[]);
+    cluster.kill(NodeId(1));
+    must_lock(&cluster.client().await, &name("needs"), &owner("the copy"), HELD).await;
 }

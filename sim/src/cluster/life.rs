@@ -49,7 +49,7 @@ impl Cause {
         match error {
             StorageError::Corrupt { .. } => Self::Corrupt,
             StorageError::Mismatch { .. } | StorageError::Newer { .. } => Self::Mismatch,
-            StorageError::Refused { .. } => Self::Refused,
+            StorageError::Refused { .. } | StorageError::Copied { .. } => Self::Refused,
             StorageError::InUse { .. } | StorageError::Io { .. } => Self::Storage,
         }
     }

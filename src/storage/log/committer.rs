@@ -145,8 +145,8 @@ impl Committer {
             (self.on_failure)(error);
             self.batch.clear();
             while self.queue.recv().await.is_some() {}
-        } else if let Err(error) = self.file.set_last_blob_at_stop() {
-            tracing::warn!(%error, "cannot store the number of the last group commit; no data is lost");
+        } else if let Err(error) = self.file.record_stop() {
+            tracing::warn!(%error, "cannot record the clean stop; no data is lost");
         }
         if let Some(file) = Arc::into_inner(self.file) {
             file.close();

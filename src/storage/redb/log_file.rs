@@ -2,7 +2,6 @@
 //!
 //! - One blob for each group commit, with consecutive numbers (see [`crate::storage::blobs`]).
 //! - `first_blob`: the place of the first blob that is still needed.
-//! - `last_blob_at_stop`: the number of the last blob at the last clean stop.
 //! - `rewrite`: (partition, index) -> blob with one entry, for live entries whose original blob was removed.
 //! - `parts`: partition -> blob with the base and the hard state at the time when blobs were last removed.
 //!
@@ -14,6 +13,7 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redb::{ReadTransaction, ReadableTable as _, TableDefinition, WriteTransaction};
 
 use super::database::NamedDatabase;
+use super::last_run::LastRun;
 use super::meta::Meta;
 use super::scan::{self, Scanned};
 use crate::config::LogEngine;
@@ -28,7 +28,6 @@ use crate::types::{Index, PartitionId, StorageId};
 
 /// Sequence number, number of the first sector, and position.
 const FIRST_BLOB: TableDefinition<(), (u64, u64, u64)> = TableDefinition::new("first_blob");
-const LAST_BLOB_AT_STOP: TableDefinition<(), u64> = TableDefinition::new("last_blob_at_stop");
 pub(super) const REWRITE: TableDefinition<(u32, u64), &[u8]> = TableDefinition::new("rewrite");
 pub(super) const PARTS: TableDefinition<u32, &[u8]> = TableDefinition::new("parts");
 /// The number of moved entries that are read at a time.
@@ -95,31 +94,14 @@ impl LogFile {
         }
     }
 
-    /// The number of the last blob at the last clean stop; zero if there was none.
+    /// Records a clean stop, for the checks of the next start.
     ///
     /// # Errors
     /// [`StorageError`] if redb fails.
-    pub fn last_blob_at_stop(database: &NamedDatabase, transaction: &WriteTransaction) -> Result<u64, StorageError> {
-        let last = transaction
-            .open_table(LAST_BLOB_AT_STOP)
-            .map_err(|error| database.error(error))?;
-        let last = last.get(()).map_err(|error| database.error(error))?;
-        Ok(last.map_or(0, |row| row.value()))
-    }
-
-    /// Stores the number of the last blob, so that the next start notices if the blobs are an older copy.
-    ///
-    /// # Errors
-    /// [`StorageError`] if redb fails.
-    pub fn set_last_blob_at_stop(&self) -> Result<(), StorageError> {
-        let (database, seq) = (&self.database, self.blobs.seqs().end - 1);
-        let transaction = database.begin_write()?;
-        let mut last = transaction
-            .open_table(LAST_BLOB_AT_STOP)
-            .map_err(|error| database.error(error))?;
-        last.insert((), seq).map_err(|error| database.error(error))?;
-        drop(last);
-        database.commit(transaction)
+    pub fn record_stop(&self) -> Result<(), StorageError> {
+        let transaction = self.database.begin_write()?;
+        LastRun::open(&self.database, &transaction)?.stop(self.blobs.seqs().end - 1)?;
+        self.database.commit(transaction)
     }
 
     /// Stores the first blob that is still needed.

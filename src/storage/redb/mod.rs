@@ -8,6 +8,7 @@
 
 pub mod blobs;
 pub mod database;
+pub mod last_run;
 mod leftovers;
 pub mod log_file;
 pub mod meta;

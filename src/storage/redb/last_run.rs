@@ -1,0 +1,74 @@
+//! What `log.redb` knows of the last run of the node, so that the next start notices files that are outdated copies.
+//!
+//! Peers notice that, too. A node without peers has only these checks, and would otherwise repeat fencing tokens.
+
+use redb::{ReadableTable as _, Table, TableDefinition, WriteTransaction};
+
+use super::database::NamedDatabase;
+use crate::storage::StorageError;
+
+const LAST_RUN: TableDefinition<&str, u64> = TableDefinition::new("last_run");
+/// The number of the last blob at the last clean stop.
+const LAST_BLOB: &str = "last_blob";
+/// From a start until a clean stop: when the file of the blobs was created, in microseconds. A copy has a later time.
+const FILE_CREATED: &str = "file_created";
+/// The directory is a copy of one that was not stopped cleanly, and no operator has accepted it yet.
+const IS_COPY: &str = "is_copy";
+
+/// The table `last_run`, in a transaction. All methods fail if redb fails.
+pub struct LastRun<'t> {
+    table: Table<'t, &'static str, u64>,
+    database: &'t NamedDatabase,
+}
+
+impl<'t> LastRun<'t> {
+    pub fn open(database: &'t NamedDatabase, transaction: &'t WriteTransaction) -> Result<Self, StorageError> {
+        let table = transaction.open_table(LAST_RUN);
+        let table = table.map_err(|error| database.error(error))?;
+        Ok(Self { table, database })
+    }
+
+    /// The number of the last blob at the last clean stop; zero if there was none.
+    pub fn last_blob(&self) -> Result<u64, StorageError> {
+        Ok(self.get(LAST_BLOB)?.unwrap_or_default())
+    }
+
+    /// Records a start. `created` is the time at which the file of the blobs was created, if the file system knows it.
+    /// Returns whether the directory is a copy of one that was not stopped cleanly. That stays so until
+    /// [`LastRun::accept_copy`], because `kapu recover` also opens and closes a directory that it does not change.
+    pub fn start(&mut self, created: Option<u64>) -> Result<bool, StorageError> {
+        if self
+            .get(FILE_CREATED)?
+            .zip(created)
+            .is_some_and(|(then, now)| then != now)
+        {
+            self.set(IS_COPY, Some(1))?;
+        }
+        self.set(FILE_CREATED, created)?;
+        Ok(self.get(IS_COPY)?.is_some())
+    }
+
+    /// From now on, the copy counts as the original.
+    pub fn accept_copy(&mut self) -> Result<(), StorageError> {
+        self.set(IS_COPY, None)
+    }
+
+    /// Records a clean stop. From now on, a copy of the directory is complete.
+    pub fn stop(&mut self, last_blob: u64) -> Result<(), StorageError> {
+        self.set(LAST_BLOB, Some(last_blob))?;
+        self.set(FILE_CREATED, None)
+    }
+
+    fn get(&self, name: &str) -> Result<Option<u64>, StorageError> {
+        let row = self.table.get(name).map_err(|error| self.database.error(error))?;
+        Ok(row.map(|row| row.value()))
+    }
+
+    fn set(&mut self, name: &str, value: Option<u64>) -> Result<(), StorageError> {
+        let changed = match value {
+            Some(value) => self.table.insert(name, value),
+            None => self.table.remove(name),
+        };
+        changed.map(drop).map_err(|error| self.database.error(error))
+    }
+}
