@@ -47,6 +47,10 @@ pub trait Caller: AdminCaller {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Outcome, CallError>>;
+    /// Whether each call goes to the same node, which finds the leader itself. A short attempt then gains nothing.
+    fn finds_leader(&self) -> bool {
+        false
+    }
     /// Tells `listener` of each forced release that a node reports, as long as it exists. A transport may do without
     /// this: then the client finds out with its next renewal.
     fn on_forced_release(&self, _listener: Weak<dyn OnForcedRelease>) {}

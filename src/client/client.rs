@@ -4,6 +4,7 @@
 //! the owner of a request between attempts, and never reports a failure as definite if one of the attempts was
 //! indefinite.
 
+mod attempts;
 mod cleanup;
 mod finding;
 mod guarded;
@@ -27,22 +28,17 @@ use super::cluster_choice::{ClusterChoice, Reasons};
 use super::endpoint::Endpoint;
 use super::refresh::RefreshTimer;
 use super::renewal::Renewals;
-use super::retry::{Next, Retry};
-use super::router::{Route, Router};
-use super::{CallOptions, Caller, ClientError, LockAllBuilder, LockBuilder};
+use super::router::Router;
+use super::{Caller, ClientError, LockAllBuilder, LockBuilder};
 use crate::admin::Administrator;
-use crate::clock::{Clock, millis};
+use crate::clock::Clock;
 use crate::env::{self, Spawn};
-use crate::error::{CallError, RequestError};
 use crate::lock::{Command, Outcome, Request};
 use crate::status::NodeStatus;
 use crate::types::{AcquisitionId, ClusterId, Owner, Resource};
 
 /// The default timeout of one operation, retries included.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
-/// The timeout of a request that waits for a lock, without the time in the line. It is short, because the program wants
-/// to know soon if the cluster does not reply. Then the request is repeated.
-const WAITING_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// The timeout of a status request.
 const STATUS_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// Characters that need no quoting in a shell, URL or file name. 20 of 32 give 100 random bits.
@@ -328,126 +324,6 @@ impl Client {
         Administrator::new(caller, Arc::clone(&env.clock), endpoints)
             .of_cluster(self.request_cluster_id())
             .with_timeout(self.timeout)
-    }
-
-    /// Makes a single attempt. Returns `None` if it fails, and does not learn the leader: the caller must make another
-    /// request, which finds it.
-    pub(super) async fn try_once(&self, request: &Request, timeout: Duration) -> Option<Answer> {
-        let route = Route {
-            // If the reply is late, other attempts may have taken the node for dead.
-            expected: false,
-            ..lock(&self.core.router).route(request, None)
-        };
-        self.send(request, &route, self.now(), timeout).await.ok()
-    }
-
-    /// Makes an attempt that begins `now`, and learns from the reply if it succeeds.
-    async fn send(
-        &self,
-        request: &Request,
-        route: &Route,
-        now: Duration,
-        timeout: Duration,
-    ) -> Result<Answer, CallError> {
-        let (caller, endpoint) = (&self.core.env.caller, &route.endpoint);
-        let options = CallOptions {
-            cluster: self.request_cluster_id(),
-            forward: route.unreachable_leader.is_some(),
-        };
-        let attempt = caller.call(endpoint.as_str(), options, request.clone(), timeout);
-        let outcome = attempt.await?;
-        // A node that has renewed some locks need not lead the partition of the first one.
-        let leads = !matches!(&outcome, Outcome::KeptAlive { failed, .. } if failed.contains(&0));
-        if leads && !route.expected {
-            lock(&self.core.router).answered(request, endpoint);
-        }
-        match &route.unreachable_leader {
-            None if self.core.refresh_timer.is_due(now) => self.refresh_members(endpoint, true),
-            Some(leader) if self.core.refresh_timer.is_due_without_leader(now) => {
-                // The leader may reply again, or another node may lead by now.
-                self.refresh_members(leader, false);
-                self.refresh_members(endpoint, false);
-            }
-            _ => {}
-        }
-        Ok(Answer {
-            outcome,
-            sent: now,
-            in_doubt: false,
-        })
-    }
-
-    /// Makes attempts until there is an outcome, for at most `timeout`.
-    pub(super) async fn perform(&self, request: &Request, timeout: Duration) -> Result<Answer, ClientError> {
-        self.perform_with(request, Retry::new(request, self.now(), timeout))
-            .await
-    }
-
-    /// The same for a request that waits for a lock or for events: an attempt may take `waiting_timeout`, and there is
-    /// time to repeat it, but at most `limit`.
-    pub(super) async fn perform_waiting(
-        &self,
-        request: &Request,
-        waiting_timeout: Duration,
-        limit: Duration,
-    ) -> Result<Answer, ClientError> {
-        let timeout = self.timeout.min(WAITING_TIMEOUT_MAX).saturating_add(waiting_timeout);
-        // Errors show the timeout.
-        let timeout = Duration::from_millis(millis(timeout.min(limit)));
-        let retry = Retry::new(request, self.now(), timeout).with_waiting_timeout(waiting_timeout);
-        self.perform_with(request, retry).await
-    }
-
-    /// Makes attempts until there is an outcome, or until `retry` gives up.
-    async fn perform_with(&self, request: &Request, mut retry: Retry) -> Result<Answer, ClientError> {
-        let core = &*self.core;
-        let (mut tried, mut now) = (None, retry.start());
-        if !core.cluster.initialized() {
-            // Boxed, because it is large and rarely needed.
-            Box::pin(self.find_cluster(retry.timeout())).await?;
-            now = self.now();
-        }
-        loop {
-            let route = lock(&core.router).route(request, tried.as_ref());
-            let timeout = retry.attempt_timeout(route.endpoint.as_str(), now);
-            match self.send(request, &route, now, timeout).await {
-                Ok(answer) => {
-                    let in_doubt = retry.in_doubt();
-                    return Ok(Answer { in_doubt, ..answer });
-                }
-                Err(error) => match self.after_failure(&mut retry, request, &route, error) {
-                    Next::Follow => {}
-                    Next::Pause(pause) => core.env.clock.sleep(pause).await,
-                    Next::GiveUp => return Err(self.explain(retry.into_error(&self.endpoints_text()))),
-                },
-            }
-            tried = Some(route.endpoint);
-            now = self.now();
-        }
-    }
-
-    fn after_failure(&self, retry: &mut Retry, request: &Request, route: &Route, error: CallError) -> Next {
-        let (endpoint, redirected) = (
-            &route.endpoint,
-            lock(&self.core.router).record_failure(request, route, &error),
-        );
-        let now = self.now();
-        let is_not_leader = matches!(error, CallError::Request(RequestError::NotLeader(_)));
-        if is_not_leader && !redirected && self.core.refresh_timer.is_due_without_leader(now) {
-            self.refresh_members(endpoint, false);
-        }
-        retry.failed(endpoint.as_str(), error, redirected, now, &mut *lock(&self.core.rng))
-    }
-
-    /// Replaces the reason of an error if the cluster has no leader because it is not founded yet.
-    fn explain(&self, error: ClientError) -> ClientError {
-        match (error, &*lock(&self.core.founding)) {
-            (ClientError::NoLeader { timeout, .. }, Some(waits_for)) => {
-                let reason = format!("the cluster is not founded yet: {waits_for}");
-                ClientError::NoLeader { timeout, reason }
-            }
-            (error, _) => error,
-        }
     }
 
     pub(super) fn env(&self) -> &ClientEnv {

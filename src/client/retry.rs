@@ -66,6 +66,8 @@ pub struct Retry {
     waiting_timeout: Option<Duration>,
     /// The endpoints that needed more time than an attempt had, each with the number of such attempts.
     slow: BTreeMap<String, u32>,
+    /// Whether each endpoint counts as slow from the start.
+    is_patient: bool,
     is_command: bool,
     backoff: Backoff,
     followed: bool,
@@ -97,6 +99,7 @@ impl Retry {
             timeout,
             waiting_timeout: None,
             slow: BTreeMap::new(),
+            is_patient: false,
             is_command: matches!(request, Request::Command(_)),
             backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
             followed: false,
@@ -127,12 +130,19 @@ impl Retry {
         self
     }
 
+    /// If `is_patient` is true, the first attempt already has the time for a slow disk.
+    pub const fn with_patience(mut self, is_patient: bool) -> Self {
+        self.is_patient = is_patient;
+        self
+    }
+
     /// The timeout of an attempt at `endpoint` that begins at `now`. Only a node that took a request and did not
     /// execute it in time gets more time: its disk may be slow, and nodes that do not answer at all must not use up the
     /// time.
     pub fn attempt_timeout(&self, endpoint: &str, now: Duration) -> Duration {
         let left = self.deadline().saturating_sub(now);
-        let slower = self.slow.get(endpoint).map(|count| 1 << count.min(&8));
+        let doublings = self.slow.get(endpoint).unwrap_or(&0) + u32::from(self.is_patient);
+        let slower = (doublings > 0).then(|| 1 << doublings.min(8));
         if let Some(timeout) = self.waiting_timeout {
             return timeout.saturating_mul(slower.unwrap_or(1)).min(left);
         }

@@ -153,3 +153,17 @@ async fn an_administrator_of_another_cluster_is_refused() {
     let status = client.admit_node(admission).await.unwrap_err();
     assert_eq!(status.code(), Code::FailedPrecondition);
 }
+
+/// Symptom: with syncs of 1 s, etcd's `Lock` took 16 s, because the first attempt of each of its commands was too
+/// short.
+#[tokio::test]
+async fn a_command_for_a_client_of_etcd_has_time_for_two_slow_syncs() {
+    let mut served = start().await;
+    let mut client = etcd_client::Client::connect([served.address.to_string()], None)
+        .await
+        .unwrap();
+    tokio::select! {
+        asked = served.asked.recv() => assert!(asked.unwrap().1 > Duration::from_secs(2)),
+        reply = client.lease_grant(30, None) => panic!("{reply:?}"),
+    }
+}
