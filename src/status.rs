@@ -7,14 +7,64 @@ use crate::hlc::Hlc;
 use crate::raft::{FollowerStatus, Membership, Role};
 use crate::types::{ClusterId, FeatureLevel, Index, NodeId, PartitionId, Term};
 
-/// What an operator must know about the files of a node.
+/// What a node has found out about its files and its surroundings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SecurityStatus {
+pub struct Findings {
     /// A hash of the access file, the CAs and the revocation lists in use. It should be equal on all nodes.
-    pub hash: u64,
-    /// Empty, unless something is wrong with its certificate, a new file, its audit log or its data directory, or if it
-    /// has found a second cluster with its name.
-    pub warning: String,
+    pub security_hash: u64,
+    /// At most one for each topic, the most urgent first.
+    pub warnings: Vec<Warning>,
+}
+
+/// Something that an operator must repair, although the node works.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Warning {
+    /// The name of a [`Topic`]. A newer node may have other ones.
+    pub topic: String,
+    /// What is wrong, for users.
+    pub text: String,
+}
+
+/// What a warning is about, the most urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Topic {
+    /// The node has found a second cluster with its name.
+    SecondCluster,
+    /// Its data directory was deleted, moved or replaced.
+    DataDirectory,
+    /// Other nodes refuse its certificate.
+    RefusedCertificate,
+    /// It has refused a new certificate or access file.
+    RefusedFile,
+    /// Its audit log loses lines.
+    AuditLog,
+    /// Its certificate ends soon.
+    CertificateEnds,
+}
+
+impl Topic {
+    /// All topics.
+    pub const ALL: [Self; 6] = [
+        Self::SecondCluster,
+        Self::DataDirectory,
+        Self::RefusedCertificate,
+        Self::RefusedFile,
+        Self::AuditLog,
+        Self::CertificateEnds,
+    ];
+
+    /// Its name in the status and in the metrics.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::SecondCluster => "second_cluster",
+            Self::DataDirectory => "data_directory",
+            Self::RefusedCertificate => "refused_certificate",
+            Self::RefusedFile => "refused_file",
+            Self::AuditLog => "audit_log",
+            Self::CertificateEnds => "certificate_ends",
+        }
+    }
 }
 
 /// The status of a node.
@@ -28,8 +78,8 @@ pub struct NodeStatus {
     pub predecessors: Vec<ClusterId>,
     /// A text for users: why the node does not take part in its cluster, or not completely. Empty if all is well.
     pub waits_for: String,
-    /// Its certificates and permissions.
-    pub security: SecurityStatus,
+    /// Its warnings, and a hash of its security files.
+    pub findings: Findings,
     /// The revision of the cluster map on this node: of two replies, the one with the greater revision is newer.
     pub map_revision: u64,
     /// The commands and formats that the cluster uses.

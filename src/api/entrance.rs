@@ -110,7 +110,7 @@ impl Entrance {
     /// Each known client may read the status, because it needs the leaders.
     pub fn status(&self) -> NodeStatus {
         NodeStatus {
-            security: self.port.options.security_status.borrow().clone(),
+            findings: self.port.options.findings.borrow().clone(),
             ..self.port.backend.status()
         }
     }
@@ -322,6 +322,10 @@ impl AdminCaller for OwnNode {
 }
 
 impl Caller for OwnNode {
+    fn finds_leader(&self) -> bool {
+        true
+    }
+
     fn call(
         &self,
         _: &str,

@@ -53,7 +53,7 @@ use crate::network::GrpcNetwork;
 use crate::security::Security;
 use crate::server::{self, Bounds};
 use crate::service::{Forwarder, LockHandle};
-use crate::status::SecurityStatus;
+use crate::status::Findings;
 use backend::Backend;
 use entrance::Entrance;
 use forced::Pipelines;
@@ -70,8 +70,8 @@ pub struct Options {
     pub open_probes: bool,
     /// Whether browsers may call the node by any host name. Only TLS makes that safe.
     pub any_host: bool,
-    /// This part of the status comes from the task that reloads the files.
-    pub security_status: watch::Receiver<SecurityStatus>,
+    /// This part of the status comes from the tasks that watch the files and the surroundings of the node.
+    pub findings: watch::Receiver<Findings>,
     /// Whether gRPC reflection describes the services.
     pub reflection: bool,
     /// Serves `/metrics`, unless that is disabled.

@@ -16,7 +16,7 @@ use tokio::net::{TcpStream, lookup_host};
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
-use crate::cli::warnings::{Topic, Warnings};
+use crate::cli::warnings::Warnings;
 use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
 use crate::error::CallError;
@@ -24,6 +24,7 @@ use crate::limits::CONNECT_TIMEOUT;
 use crate::node::NodeHandle;
 use crate::security::Credentials;
 use crate::status::NodeStatus;
+use crate::status::Topic;
 use crate::types::{ClusterId, NodeId};
 
 /// The file in the new data directory with the addresses.
@@ -240,7 +241,7 @@ async fn search(
                 "{rival} runs at {address}, and may grant the same locks; see the log"
             ));
         }
-        warnings.set(Topic::Rival, warning.as_deref());
+        warnings.set(Topic::SecondCluster, warning.as_deref());
         if !is_alone && own.pause_seconds() == 0 && known.iter().all(|(address, found)| !found || is_member(address)) {
             break;
         }

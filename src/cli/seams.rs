@@ -17,7 +17,7 @@ use crate::clock::BoxFuture;
 use crate::env::{Env, TokioSpawn};
 use crate::network::GrpcNetwork;
 use crate::service::LockHandle;
-use crate::status::SecurityStatus;
+use crate::status::Findings;
 
 /// A random number from the operating system.
 ///
@@ -76,13 +76,13 @@ pub async fn serve_clients(
     config: &ServeConfig,
     node: LockHandle,
     network: GrpcNetwork,
-    security_status: watch::Receiver<SecurityStatus>,
+    findings: watch::Receiver<Findings>,
     stop: BoxFuture<'static, ()>,
 ) -> Result<BoxFuture<'static, ()>, Failure> {
     let options = api::Options {
         reflection: config.reflection,
         exporter: api::Exporter::new(node.node(), &config.data_dir, network.security.credentials.tls.clone()),
-        security_status,
+        findings,
         open_probes: config.security.open_probes,
         any_host: config.security.tls_dir.is_some() || config.security.is_insecure,
         spawn: Arc::new(FailStop(Arc::new(TokioSpawn))),

@@ -28,7 +28,7 @@ use crate::env::{Env, Spawn, TokioSpawn};
 use crate::network::GrpcNetwork;
 use crate::node::{Node, NodeFailure, StartError};
 use crate::service::LockHandle;
-use crate::status::SecurityStatus;
+use crate::status::Findings;
 use crate::storage::{self, Home, StorageError};
 use crate::types::NodeId;
 
@@ -44,7 +44,7 @@ pub struct ServeArgs {
     /// A TOML file with the same settings, with underscores: node_id = 1
     #[arg(long, env = "KAPU_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Start even if the other nodes have refused this data directory. Give it once, if the refusal was a mistake.
+    /// Start even if this data directory was refused as an outdated copy. Give it once, if the refusal was a mistake.
     #[arg(long)]
     ignore_refusal: bool,
     /// Stop when stdin ends, which happens when the parent process dies.
@@ -122,7 +122,7 @@ async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> 
         _ = signals.next() => return Ok(Exit::Yes),
         node = join::start(env, &config, &credentials) => node?,
     };
-    let clients = match Clients::listen(&config, &node, network, warnings.status.subscribe()).await {
+    let clients = match Clients::listen(&config, &node, network, warnings.findings.subscribe()).await {
         Ok(clients) => clients,
         Err(failure) => {
             node.stop().await;
@@ -233,7 +233,10 @@ fn check_cluster_id(config: &ServeConfig, home: Option<&Home>) -> Result<(), Fai
 fn not_started(error: StartError) -> Failure {
     let exit = match &error {
         StartError::Storage(
-            StorageError::Corrupt { .. } | StorageError::Refused { .. } | StorageError::Newer { .. },
+            StorageError::Corrupt { .. }
+            | StorageError::Refused { .. }
+            | StorageError::Copied { .. }
+            | StorageError::Newer { .. },
         ) => Exit::NeedsOperator,
         _ => Exit::No,
     };
@@ -265,7 +268,7 @@ impl Clients {
         config: &ServeConfig,
         node: &Node,
         network: GrpcNetwork,
-        status: watch::Receiver<SecurityStatus>,
+        findings: watch::Receiver<Findings>,
     ) -> Result<Self, Failure> {
         let (stop, stopping) = oneshot::channel();
         let (notify, stopped) = oneshot::channel();
@@ -274,7 +277,7 @@ impl Clients {
             let _ = stopping.await;
         };
         let node = LockHandle::new(node.handle());
-        let serving = seams::serve_clients(config, node, network, status, Box::pin(until)).await?;
+        let serving = seams::serve_clients(config, node, network, findings, Box::pin(until)).await?;
         let serving = async move {
             serving.await;
             let _ = notify.send(());

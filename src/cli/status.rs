@@ -40,7 +40,7 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
         ..Page::of(&view)
     };
     output.print(&page)?;
-    let mut warnings = security_warnings(&view);
+    let mut warnings = node_warnings(&view);
     warnings.extend(view.statuses().find_map(|status| status.pause_warning()));
     warnings.extend(advice::unreached_nodes(&view));
     warnings
@@ -66,19 +66,22 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
 }
 
 /// Each node reads its own files, so an operator may have missed one.
-fn security_warnings(view: &ClusterView) -> Vec<String> {
+fn node_warnings(view: &ClusterView) -> Vec<String> {
     let (mut warnings, mut first) = (Vec::new(), None);
     for status in view.statuses() {
-        let (node, security) = (status.node_id, &status.security);
-        let (other, hash) = *first.get_or_insert((node, security.hash));
-        if security.hash != hash {
+        let (node, findings) = (status.node_id, &status.findings);
+        let (other, hash) = *first.get_or_insert((node, findings.security_hash));
+        if findings.security_hash != hash {
             warnings.push(format!(
                 "nodes {other} and {node} differ in their access file, ca.crt or ca.crl; give all nodes the same"
             ));
         }
-        if !security.warning.is_empty() {
-            warnings.push(format!("node {node}: {}", security.warning));
-        }
+        warnings.extend(
+            findings
+                .warnings
+                .iter()
+                .map(|warning| format!("node {node}: {}", warning.text)),
+        );
     }
     warnings
 }

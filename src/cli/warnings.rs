@@ -5,24 +5,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::watch;
 
-use crate::status::SecurityStatus;
-
-/// What a warning is about, the most urgent first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Topic {
-    Rival,
-    DataDirectory,
-    RefusedCertificate,
-    RefusedFile,
-    AuditLog,
-    Expiry,
-}
+use crate::status::{Findings, Topic, Warning};
 
 /// The current warning for each topic. Clones share them.
 #[derive(Clone, Default)]
 pub struct Warnings {
     texts: Arc<Mutex<BTreeMap<Topic, String>>>,
-    pub status: watch::Sender<SecurityStatus>,
+    pub findings: watch::Sender<Findings>,
 }
 
 impl Warnings {
@@ -33,7 +22,10 @@ impl Warnings {
             Some(text) => texts.insert(topic, text.to_owned()),
             None => texts.remove(&topic),
         };
-        let all = Vec::from_iter(texts.values().map(String::as_str)).join(". Also, ");
-        self.status.send_modify(|status| status.warning = all);
+        let all = texts.iter().map(|(topic, text)| Warning {
+            topic: topic.name().to_owned(),
+            text: text.clone(),
+        });
+        self.findings.send_modify(|findings| findings.warnings = all.collect());
     }
 }

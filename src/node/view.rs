@@ -8,7 +8,7 @@ use crate::map::ClusterMap;
 use crate::network::describe_unconfirmed;
 use crate::node::NodeHandle;
 use crate::node::handle::Inner;
-use crate::status::{NodeInfo, NodeStatus, PartitionStatus, SecurityStatus};
+use crate::status::{Findings, NodeInfo, NodeStatus, PartitionStatus};
 use crate::storage::PeerLife;
 use crate::types::{ClusterId, NodeId, PartitionId};
 
@@ -243,7 +243,7 @@ impl NodeHandle {
             cluster_id: gate.cluster(),
             predecessors: map.predecessors.clone(),
             waits_for: self.waits_for(),
-            security: SecurityStatus::default(),
+            findings: Findings::default(),
             map_revision: map.revision,
             level: map.level,
             node_id: config.node_id,

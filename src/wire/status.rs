@@ -9,7 +9,7 @@ use super::{DecodeError, check_limit, pb};
 use crate::hlc::Hlc;
 use crate::limits;
 use crate::raft::{FollowerStatus, Membership, Role};
-use crate::status::{NodeInfo, NodeStatus, PartitionStatus, SecurityStatus};
+use crate::status::{Findings, NodeInfo, NodeStatus, PartitionStatus, Warning};
 use crate::types::{ClusterId, FeatureLevel, Index, NodeId, PartitionId, Term};
 
 const ROLES: [Role; 4] = [Role::Follower, Role::PreCandidate, Role::Candidate, Role::Leader];
@@ -35,13 +35,14 @@ pub fn encode_status(status: NodeStatus) -> pb::StatusReply {
         node_id: node_id.0,
         by_ms,
     };
+    let warning = |Warning { topic, text }| pb::Warning { topic, text };
     pb::StatusReply {
         cluster: status.cluster,
         cluster_id: status.cluster_id.0,
         predecessors: status.predecessors.iter().map(|cluster| cluster.0).collect(),
         waits_for: status.waits_for,
-        security_hash: status.security.hash,
-        security_warning: status.security.warning,
+        security_hash: status.findings.security_hash,
+        warnings: status.findings.warnings.into_iter().map(warning).collect(),
         map_revision: status.map_revision,
         level: status.level.0,
         replication: status.replication,
@@ -144,9 +145,13 @@ pub fn decode_status(reply: pb::StatusReply) -> Result<NodeStatus, DecodeError> 
         state_bytes_max: reply.state_bytes_max,
         version: reply.version,
         waits_for: reply.waits_for,
-        security: SecurityStatus {
-            hash: reply.security_hash,
-            warning: reply.security_warning,
+        findings: Findings {
+            security_hash: reply.security_hash,
+            warnings: reply
+                .warnings
+                .into_iter()
+                .map(|pb::Warning { topic, text }| Warning { topic, text })
+                .collect(),
         },
         predecessors: reply
             .predecessors

@@ -77,9 +77,9 @@ def test_of_two_recovered_nodes_the_second_ends(tmp_path):
         # The search goes on after a node has joined, also if the old node is down for a while.
         cluster.start_newcomer(join=first.address).logs("is a full member")
         old.kill()
-        poll(lambda: "\nkapu_security_warning 0" in first.get("/metrics").text)
+        poll(lambda: 'kapu_node_warning{topic="second_cluster"} 0' in first.get("/metrics").text)
         old.start()
-        poll(lambda: "\nkapu_security_warning 1" in first.get("/metrics").text)
+        poll(lambda: 'kapu_node_warning{topic="second_cluster"} 1' in first.get("/metrics").text)
 
 
 def test_a_recovered_node_ends_if_nodes_run_that_it_never_knew(tmp_path):
@@ -136,7 +136,7 @@ def test_an_old_cluster_that_returns_after_the_search_is_reported(tmp_path):
         poll(lambda: not (tmp_path / "1/old-nodes").exists())
         for node in old:
             node.start()
-        poll(lambda: "\nkapu_security_warning 1" in first.get("/metrics").text)
+        poll(lambda: 'kapu_node_warning{topic="second_cluster"} 1' in first.get("/metrics").text)
 
 
 def test_a_rehearsal_has_another_name(tmp_path):

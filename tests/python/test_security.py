@@ -283,7 +283,7 @@ def test_a_revoked_node_refuses_revoked_clients(tmp_path):
         for name in "node-1", "user":
             kapu("certs", "revoke", tmp_path / "copy", name)
         shutil.copy(tmp_path / "copy/ca.crl", node.tls_dir)
-        poll(lambda: "\nkapu_security_warning 1" in node.get("/metrics").text)
+        poll(lambda: 'kapu_node_warning{topic="refused_certificate"} 1' in node.get("/metrics").text)
         assert "CertificateRevoked" in user.run(node, "status", code=77)
         assert "other nodes refuse its certificate" in admin.run(node, "status", "--check", code=1)
 
@@ -332,7 +332,7 @@ def test_an_audit_log_that_loses_lines_fails_the_check(tmp_path):
         node = cluster.nodes[0]
         folder.rename(tmp_path / "gone")
         node.post("/v1/lock", resource="a", owner="x", ttl_ms=LONG_MS)
-        poll(lambda: "\nkapu_security_warning 1" in node.get("/metrics").text)
+        poll(lambda: 'kapu_node_warning{topic="audit_log"} 1' in node.get("/metrics").text)
         assert "audit log loses lines" in kapu("status", "--check", "--endpoints", node.address, code=1)
 
 

@@ -323,7 +323,7 @@ fn status() -> Bytes {
         nodes: [1, 2].map(node_info).to_vec(),
         cluster_id: ClusterId(5),
         predecessors: vec![ClusterId(4), ClusterId(3)],
-        security: Default::default(),
+        findings: Default::default(),
         waits_for: "node 3".to_owned(),
         map_revision: 9,
         level: FeatureLevel::CURRENT,

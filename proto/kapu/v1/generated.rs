@@ -2082,12 +2082,21 @@ pub struct StatusReply {
     /// A hash of the access file, the CAs and the revocation lists in use. It should be equal on all nodes.
     #[prost(fixed64, tag = "23")]
     pub security_hash: u64,
-    /// A text for users, if the node has refused a new file, or if its certificate ends soon.
-    #[prost(string, tag = "24")]
-    pub security_warning: ::prost::alloc::string::String,
     /// The number of replicas of each partition, if there are enough nodes.
     #[prost(uint32, tag = "25")]
     pub replication: u32,
+    /// What an operator must repair, although the node works. The most urgent one is the first.
+    #[prost(message, repeated, tag = "26")]
+    pub warnings: ::prost::alloc::vec::Vec<Warning>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Warning {
+    /// For programs, as in the metric `kapu_node_warning`.
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// For users.
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeInfo {

@@ -23,7 +23,7 @@ use crate::metrics::Metrics;
 use crate::node::NodeHandle;
 use crate::raft::Role;
 use crate::security::Tls;
-use crate::status::NodeStatus;
+use crate::status::{NodeStatus, Topic};
 use crate::types::NodeId;
 use process::Process;
 use requests::Requests;
@@ -101,10 +101,15 @@ impl Exporter {
             "1 if /readyz succeeds",
             gauge(self.node.not_ready().is_none()),
         );
+        let warnings = Family::<_, Gauge>::default();
+        for topic in Topic::ALL.map(Topic::name) {
+            let is_set = status.findings.warnings.iter().any(|warning| warning.topic == topic);
+            warnings.get_or_create(&[("topic", topic)]).set(is_set.into());
+        }
         out.register(
-            "kapu_security_warning",
-            "1 if `kapu status` warns about the certificate, the access file, the audit log or the data directory of this node, or about a second cluster",
-            gauge(!status.security.warning.is_empty()),
+            "kapu_node_warning",
+            "1 if `kapu status` shows a warning of this node about this topic",
+            warnings,
         );
         if let Some(end) = self.tls.as_ref().and_then(|tls| tls.first_to_expire()?.expires_at()) {
             out.register(

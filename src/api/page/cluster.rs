@@ -124,9 +124,10 @@ fn node(info: &NodeInfo, all: &[&NodeStatus]) -> Node {
 
 fn warnings(status: &NodeStatus) -> Vec<String> {
     let clock = |(node, ms): &(NodeId, u64)| format!("the clock of node {node} is {ms} ms ahead");
-    let texts = [status.waits_for.clone(), status.security.warning.clone()];
-    let texts = texts.into_iter().filter(|text| !text.is_empty());
-    texts
+    let waits_for = Some(status.waits_for.clone()).filter(|text| !text.is_empty());
+    waits_for
+        .into_iter()
+        .chain(status.findings.warnings.iter().map(|warning| warning.text.clone()))
         .chain(status.pause_warning())
         .chain(status.clocks_ahead.iter().map(clock))
         .collect()

@@ -130,6 +130,10 @@ impl From<RequestError> for Problem {
             RequestError::Denied(denied) => return denied.into(),
             RequestError::Full(_) => Kind::Full,
             RequestError::OtherCluster(_) => Kind::OtherCluster,
+            RequestError::NotLeader(_) => {
+                let detail = format!("{error}; if that lasts, `kapu status` shows which nodes are missing");
+                return Self::new(Kind::Unavailable, detail);
+            }
             _ if error.is_definite() => Kind::Unavailable,
             _ => Kind::Unknown,
         };

@@ -146,7 +146,7 @@ fn options() -> Options {
     Options {
         open_probes: false,
         any_host: true,
-        security_status: watch::channel(SecurityStatus::default()).1,
+        findings: watch::channel(Findings::default()).1,
         reflection: true,
         exporter: None,
         spawn: Arc::new(TokioSpawn),

@@ -32,6 +32,20 @@ groups:
           summary: "The nodes of {{ $labels.job }} have had {{ $value }} different cluster ids within a day."
           description: "One change is normal after a recovery or a restore. Otherwise locks may have two holders: stop the nodes that have lost their data. `kapu status` shows the id."
 
+      - alert: KapuSecondClusterFound
+        expr: kapu_node_warning{topic="second_cluster"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found a second cluster with its name, which may grant the same locks."
+          description: "`kapu status` names its address. Stop one of the two clusters."
+
+      - alert: KapuDataDirectoryLost
+        expr: kapu_node_warning{topic="data_directory"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The data directory of {{ $labels.instance }} was deleted, moved or replaced. The node loses its data when it stops."
+          description: "Do not stop it. Run `kapu backup`, and then do what its log says."
+
       - alert: KapuPaused
         expr: max by (job) (kapu_pause_remaining_seconds) > 0
         for: 1m
@@ -129,7 +143,7 @@ groups:
           description: "Look for a program that creates a new client for each lock. Raise LimitNOFILE if it is below 65536."
 
       - alert: KapuCertificateEndsSoon
-        expr: kapu_certificate_expiry_timestamp_seconds - time() < 3 * 86400 and kapu_security_warning == 1
+        expr: kapu_certificate_expiry_timestamp_seconds - time() < 3 * 86400 and on (job, instance) kapu_node_warning{topic="certificate_ends"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -137,11 +151,11 @@ groups:
           description: "Then the node loses all connections. Replace its files, see `kapu certs --help`. It needs no restart."
 
       - alert: KapuSecurityFiles
-        expr: kapu_security_warning == 1
+        expr: kapu_node_warning{topic!~"second_cluster|data_directory"} == 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has a problem with its certificate, its files, its audit log or its data directory, or has found a second cluster."
+          summary: "{{ $labels.instance }} has a problem with its certificate, its access file or its audit log: {{ $labels.topic }}."
           description: "`kapu status` and the log of the node give the reason."
 
       - alert: KapuClocksDiffer

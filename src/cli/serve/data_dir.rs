@@ -8,8 +8,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::cli::warnings::{Topic, Warnings};
+use crate::cli::warnings::Warnings;
 use crate::clock::{Clock as _, SystemClock};
+use crate::status::Topic;
 use crate::storage;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);

@@ -12,10 +12,11 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::fail_stop::FailStop;
 use crate::cli::settings::ServeConfig;
 use crate::cli::signals::Signals;
-use crate::cli::warnings::{Topic, Warnings};
+use crate::cli::warnings::Warnings;
 use crate::clock::{Clock as _, SystemClock};
 use crate::env::{Spawn as _, TokioSpawn};
 use crate::security::{AccessList, Credentials, FileError, Security, Tls, read_file};
+use crate::status::Topic;
 
 /// How often the files are read. Notifications of the system would miss the links that Kubernetes exchanges.
 const POLL: Duration = Duration::from_millis(500);
@@ -178,7 +179,7 @@ impl Reloader {
         ] {
             self.warnings.set(topic, applies.then_some(text));
         }
-        self.warnings.set(Topic::Expiry, expiry.as_deref());
+        self.warnings.set(Topic::CertificateEnds, expiry.as_deref());
         let trust = self.tls.as_ref().map(Tls::trust);
         let in_use: String = trust.into_iter().chain(self.applied.clone()).collect();
         let hash = if in_use.is_empty() {
@@ -186,7 +187,9 @@ impl Reloader {
         } else {
             xxh3_64(in_use.as_bytes())
         };
-        self.warnings.status.send_modify(|status| status.hash = hash);
+        self.warnings
+            .findings
+            .send_modify(|findings| findings.security_hash = hash);
     }
 }
 

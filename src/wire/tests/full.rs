@@ -69,7 +69,7 @@ fn status(partitions: u32) -> NodeStatus {
         cluster: "c".repeat(limits::CLUSTER_BYTES_MAX),
         cluster_id: ClusterId(u64::MAX),
         predecessors: vec![ClusterId(u64::MAX); limits::PREDECESSORS_MAX],
-        security: Default::default(),
+        findings: Default::default(),
         waits_for: String::new(),
         map_revision: u64::MAX,
         replication: u32::MAX,

@@ -104,7 +104,7 @@ proptest! {
         let status = NodeStatus {
             version: "0.1.0".to_owned(),
             replication: 3,
-            cluster: texts.0, cluster_id: map.cluster, predecessors: map.predecessors, security: Default::default(), waits_for: String::new(), map_revision: map.revision, level: map.level,
+            cluster: texts.0, cluster_id: map.cluster, predecessors: map.predecessors, findings: Default::default(), waits_for: String::new(), map_revision: map.revision, level: map.level,
             node_id: NodeId(node_id), client_address: texts.1, nodes, partitions, system, clocks_ahead, state_bytes_max,
         };
         prop_assert_eq!(decode_status(encode_status(status.clone())), Ok(status));
