@@ -22,6 +22,8 @@
 //! linked, and then the mark is read. So at least one of the two closes that session.
 
 mod records;
+#[cfg(test)]
+mod tests;
 
 use std::fmt;
 use std::time::Duration;
@@ -377,6 +379,7 @@ impl Proxy {
 
     /// Returns false if the session has ended.
     async fn renew(&self, id: LeaseId, session: Session, ttl_ms: u64) -> Result<bool, ClientError> {
+        let _permit = self.renewals.acquire().await;
         let extend = Command::Extend {
             resource: self.session(id, session.partition),
             owner: id.session_owner(session.partition),
