@@ -64,6 +64,13 @@ def test_the_shell_example_works(follower):
     assert follower.holder("deploy") is None
 
 
+def test_the_python_example_of_the_documentation_works(follower, capsys):
+    example = re.search(r"```python\n(.*?)```", (ROOT / "REST.md").read_text(), re.DOTALL)[1]
+    exec(example.replace("http://127.0.0.1:2070", follower.url), {})
+    assert "switch with the token" in capsys.readouterr().out
+    assert follower.holder("deploy") is None
+
+
 def test_a_lock_is_taken_extended_described_and_freed(follower, name):
     token = success(lock(follower, name, "a", info="first"))["fencing_token"]
     hold = {"resource": name, "owner": "a", "fencing_token": token}
