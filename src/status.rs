@@ -90,6 +90,8 @@ pub struct NodeStatus {
     pub node_id: NodeId,
     /// The version of its program.
     pub version: String,
+    /// How it stores its logs.
+    pub log_engine: String,
     /// Its client address.
     pub client_address: String,
     /// The members of all partitions.

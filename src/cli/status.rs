@@ -13,6 +13,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{Output, Report, note, table};
 use crate::cli::view::{ClusterView, NodeView, look};
 use crate::client::Client;
+use crate::config::LogEngine;
 use crate::limits;
 use crate::status::PartitionStatus;
 use crate::types::{ClusterId, NodeId};
@@ -116,6 +117,8 @@ struct NodeRow {
     drained: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<String>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    log_engine: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
     /// Why the node does not take part in its cluster.
@@ -191,7 +194,10 @@ impl Page {
                 (None, Some(reason)) => format!("up, but {reason}"),
                 (None, None) => "up".to_owned(),
             };
-            let version = row.version.as_deref().unwrap_or("-").to_owned();
+            let mut version = row.version.as_deref().unwrap_or("-").to_owned();
+            if !["", LogEngine::default().name()].contains(&row.log_engine.as_str()) {
+                version += &format!(" with {}", row.log_engine);
+            }
             rows.push(vec![
                 number(row.node) + if row.drained { " (drained)" } else { "" },
                 row.address.clone(),
@@ -279,6 +285,7 @@ impl NodeRow {
                 bytes.sum()
             }),
             version: view.state.as_ref().ok().map(|status| status.version.clone()),
+            log_engine: status.log_engine.clone(),
             state_bytes_max: view.state.as_ref().ok().map(|status| status.state_bytes_max),
             partitions: status
                 .partitions

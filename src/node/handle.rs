@@ -38,6 +38,7 @@ pub(super) struct Inner {
     /// The entry of this node in the cluster map.
     pub own: MapNode,
     pub config: NodeConfig,
+    pub log_engine: &'static str,
     pub clock: Arc<dyn Clock>,
     pub mailboxes: Arc<Mailboxes>,
     pub gate: Gate,

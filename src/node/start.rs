@@ -103,6 +103,7 @@ impl NodeBuilder {
         let (partitions, loops) = start.all(mailboxes.all(), inboxes, &roster)?;
         let handle = NodeHandle(Arc::new(Inner {
             own: own.node,
+            log_engine: shared.log.engine(),
             backups: Backups::new(&shared, stopped.clone()),
             emptying: tokio::sync::Mutex::default(),
             directory: Arc::clone(&exchange.directory),

@@ -247,6 +247,7 @@ impl NodeHandle {
             map_revision: map.revision,
             level: map.level,
             node_id: config.node_id,
+            log_engine: self.0.log_engine.to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             client_address: config.client_address.clone(),
             nodes: self.nodes(&map),

@@ -155,6 +155,10 @@ pub trait LogStore: Send + Sync {
     /// below the base has no effect. A position that the log does not contain is a bug of the caller, and is refused.
     /// Never blocks.
     fn compact(&self, partition: PartitionId, through: Position);
+    /// The name that the status of the node shows.
+    fn engine(&self) -> &'static str {
+        "custom"
+    }
 }
 
 /// The position of a partition's durable rows, with the other state at that entry. It is written in the same

@@ -252,7 +252,7 @@ pub fn open_with(
     };
     let (log, log_closed) = Logs::start(
         env,
-        (log, start.blobs),
+        (log, start.engine, start.blobs),
         identity.logs(),
         bounds,
         Arc::clone(&on_failure),
@@ -302,6 +302,7 @@ struct Start {
     origin: Origin,
     initial_membership: Membership,
     has_state: bool,
+    engine: LogEngine,
     blobs: Box<dyn Blobs>,
 }
 
@@ -332,7 +333,6 @@ fn start_log(env: &Env, log: &NamedDatabase, identity: &Identity, options: &Opti
         meta.check(identity)?;
         let engine = meta.log_engine(options.log_engine)?;
         let starts = meta.starts()?;
-        tracing::info!("the log engine is {}", engine.name());
         let blobs = LogFile::open_blobs(&*env.disk, log, &transaction, (storage_id, starts == 0), engine)?;
         check_epoch(log, &*blobs, starts)?;
         let last_blob = blobs.seqs().end - 1;
@@ -346,6 +346,7 @@ fn start_log(env: &Env, log: &NamedDatabase, identity: &Identity, options: &Opti
             storage_id,
             origin: meta.origin()?,
             incarnation,
+            engine,
             blobs,
             earlier: meta.lives()?,
             initial_membership: meta.initial_membership()?,

@@ -49,6 +49,7 @@ pub fn encode_status(status: NodeStatus) -> pb::StatusReply {
         system: status.system.as_ref().map(encode_partition),
         node_id: status.node_id.0,
         version: status.version,
+        log_engine: status.log_engine,
         address: status.client_address,
         nodes: status
             .nodes
@@ -144,6 +145,7 @@ pub fn decode_status(reply: pb::StatusReply) -> Result<NodeStatus, DecodeError> 
             .collect(),
         state_bytes_max: reply.state_bytes_max,
         version: reply.version,
+        log_engine: reply.log_engine,
         waits_for: reply.waits_for,
         findings: Findings {
             security_hash: reply.security_hash,

@@ -277,7 +277,14 @@ pub fn copy_directory(from: &Path, to: &Path) {
 impl Single {
     /// Takes a lock, and returns its token.
     async fn token(&self, name: &str) -> u64 {
-        let arguments = ["try-lock", name, "--owner=me", "--output=token", "--endpoints", &self.listen];
+        let arguments = [
+            "try-lock",
+            name,
+            "--owner=me",
+            "--output=token",
+            "--endpoints",
+            &self.listen,
+        ];
         let token = async || {
             String::from_utf8(run(kapu().args(arguments)).await.stdout)
                 .ok()?
@@ -358,4 +365,14 @@ async fn a_copy_is_accepted_after_a_clean_stop_and_on_request_after_a_crash() {
     copy.refuses_with(78, &[], &["is a copy", "--ignore-refusal"]).await;
     copy.cluster_id(&["--ignore-refusal"]).await;
     copy.starts().await;
+}
+
+#[tokio::test]
+async fn the_status_shows_the_log_engine_of_the_first_start() {
+    let single = Single::new();
+    single.cluster_id(&["--log-engine", "redb"]).await;
+    let _node = single.start().await;
+    let status = run(kapu().args(["status", "--endpoints", &single.listen])).await;
+    let status = String::from_utf8_lossy(&status.stdout);
+    assert!(status.contains(" with redb "), "{status}");
 }

@@ -324,6 +324,7 @@ fn status() -> Bytes {
         cluster_id: ClusterId(5),
         predecessors: vec![ClusterId(4), ClusterId(3)],
         findings: Default::default(),
+        log_engine: "ring".to_owned(),
         waits_for: "node 3".to_owned(),
         map_revision: 9,
         level: FeatureLevel::CURRENT,

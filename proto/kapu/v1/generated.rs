@@ -2088,6 +2088,9 @@ pub struct StatusReply {
     /// What an operator must repair, although the node works. The most urgent one is the first.
     #[prost(message, repeated, tag = "26")]
     pub warnings: ::prost::alloc::vec::Vec<Warning>,
+    /// How the node stores its logs: a value of --log-engine, or the name of a custom storage.
+    #[prost(string, tag = "27")]
+    pub log_engine: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Warning {

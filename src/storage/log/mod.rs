@@ -17,6 +17,7 @@ use self::committer::{Committer, Job};
 use self::facts::FactWriter;
 use super::redb::database::NamedDatabase;
 use super::redb::log_file::{LogFile, slot};
+use crate::config::LogEngine;
 use crate::env::Env;
 use crate::raft::{Entry, Position};
 use crate::storage::blobs::Blobs;
@@ -28,6 +29,7 @@ use crate::types::{Index, PartitionId};
 /// Fields are dropped in order: the tasks, which end with their queues, hold the last references to the file and close
 /// it.
 pub struct Logs {
+    engine: LogEngine,
     file: Arc<LogFile>,
     queue: mpsc::UnboundedSender<Job>,
     facts: mpsc::UnboundedSender<(Fact, Completion)>,
@@ -41,7 +43,7 @@ impl Logs {
     /// [`StorageError::Corrupt`] with the first damaged blob or row.
     pub fn start(
         env: &Env,
-        (database, blobs): (NamedDatabase, Box<dyn Blobs>),
+        (database, engine, blobs): (NamedDatabase, LogEngine, Box<dyn Blobs>),
         partitions: u32,
         bounds: CollectBounds,
         on_failure: FailureHandler,
@@ -73,6 +75,7 @@ impl Logs {
         env.spawn.spawn_blocking("kapu-committer", Box::pin(committer.run()));
         Ok((
             Self {
+                engine,
                 file,
                 queue,
                 facts,
@@ -107,6 +110,10 @@ impl Logs {
 }
 
 impl LogStore for Logs {
+    fn engine(&self) -> &'static str {
+        self.engine.name()
+    }
+
     fn recover(&self, partition: PartitionId) -> Result<Recovered, StorageError> {
         let indexes = self.file.indexes();
         let index = indexes.get(slot(partition));

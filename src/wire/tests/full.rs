@@ -7,7 +7,7 @@ use prost::Message as _;
 use crate::hlc::Hlc;
 use crate::limits;
 use crate::raft::{FollowerStatus, Membership, Role};
-use crate::status::{NodeInfo, NodeStatus, PartitionStatus};
+use crate::status::{Findings, NodeInfo, NodeStatus, PartitionStatus, Topic, Warning};
 use crate::types::{ClusterId, FeatureLevel, Index, NodeId, PartitionId, Term};
 use crate::wire::{decode_status, encode_status, pb};
 
@@ -69,7 +69,16 @@ fn status(partitions: u32) -> NodeStatus {
         cluster: "c".repeat(limits::CLUSTER_BYTES_MAX),
         cluster_id: ClusterId(u64::MAX),
         predecessors: vec![ClusterId(u64::MAX); limits::PREDECESSORS_MAX],
-        findings: Default::default(),
+        findings: Findings {
+            security_hash: u64::MAX,
+            warnings: Topic::ALL
+                .map(|topic| Warning {
+                    topic: topic.name().to_owned(),
+                    text: "w".repeat(400),
+                })
+                .to_vec(),
+        },
+        log_engine: "sqlite".to_owned(),
         waits_for: String::new(),
         map_revision: u64::MAX,
         replication: u32::MAX,

@@ -104,6 +104,7 @@ proptest! {
         let status = NodeStatus {
             version: "0.1.0".to_owned(),
             replication: 3,
+            log_engine: "ring".to_owned(),
             cluster: texts.0, cluster_id: map.cluster, predecessors: map.predecessors, findings: Default::default(), waits_for: String::new(), map_revision: map.revision, level: map.level,
             node_id: NodeId(node_id), client_address: texts.1, nodes, partitions, system, clocks_ahead, state_bytes_max,
         };
