@@ -68,8 +68,8 @@ impl PartitionView {
 }
 
 impl NodeHandle {
-    /// Whether the node belongs to a cluster, and no member refuses its data directory. Until then its partitions have
-    /// no leader.
+    /// Whether the node belongs to a cluster, and no member refuses its data directory. Until then it serves no
+    /// requests.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.0.gate.is_open()
@@ -113,7 +113,7 @@ impl NodeHandle {
         reply: impl FnOnce(Result<T, PartitionError>) + Send + 'static,
     ) {
         let mailbox = match command.len() {
-            ..=limits::COMMAND_BYTES_MAX => self.open(partition),
+            ..=limits::COMMAND_BYTES_MAX => self.serving(partition),
             bytes => Err(PartitionError::LongCommand(bytes)),
         };
         let inner = Arc::clone(&self.0);
@@ -161,7 +161,7 @@ impl NodeHandle {
     ) {
         let inner = Arc::clone(&self.0);
         let receive = move |result| reply(inner.open(result));
-        match self.open(partition) {
+        match self.serving(partition) {
             Ok(mailbox) => send(mailbox, Reply::new(receive).until(self.deadline(timeout))),
             Err(error) => receive(Err(error)),
         }
@@ -250,7 +250,7 @@ impl NodeHandle {
     }
 
     pub(super) async fn confirm(&self, partition: PartitionId) -> Result<(), PartitionError> {
-        self.request(self.open(partition)?, Mailbox::confirm).await
+        self.request(self.serving(partition)?, Mailbox::confirm).await
     }
 
     /// Waits until this node knows a leader of the partition, or is the leader and serves requests. The information may
@@ -290,11 +290,37 @@ impl NodeHandle {
         mailbox.ok_or_else(|| PartitionError::NoPartition(partition, self.partitions()))
     }
 
+    /// The same for a request that only a leader may serve.
+    fn serving(&self, partition: PartitionId) -> Result<&Mailbox, PartitionError> {
+        let mailbox = self.open(partition)?;
+        self.check_not_suspended(partition)?;
+        Ok(mailbox)
+    }
+
+    /// Whether a member refuses the data directory of this node.
+    pub(super) fn is_suspended(&self) -> bool {
+        !self.is_open() && self.0.gate.cluster() != ClusterId::default()
+    }
+
+    /// A suspended node gets no messages, so it cannot lead a partition with other voters. But on an outdated disk it
+    /// may be the only voter of a partition that has other voters by now.
+    fn check_not_suspended(&self, partition: PartitionId) -> Result<(), NotLeader> {
+        match self.is_suspended() {
+            false => Ok(()),
+            true => Err(NotLeader {
+                partition,
+                partitions: self.partitions(),
+                leader: None,
+            }),
+        }
+    }
+
     /// Sends a request to the system partition, and waits for the answer.
     pub(super) async fn request_system<T: Any + Send>(
         &self,
         send: impl FnOnce(&Mailbox, Reply),
     ) -> Result<T, PartitionError> {
+        self.check_not_suspended(self.0.mailboxes.system())?;
         let system = self.0.mailboxes.get(self.0.mailboxes.system());
         let system = system.expect("every node has the system partition");
         self.request(system, send).await

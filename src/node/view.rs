@@ -213,12 +213,15 @@ impl NodeHandle {
         }
     }
 
-    /// Why the node is not ready. `None` if it belongs to a cluster, knows a leader of each partition that it stores,
-    /// and knows at least one leader.
+    /// Why the node is not ready. `None` if it belongs to a cluster, is not suspended, knows a leader of each partition
+    /// that it stores, and knows at least one leader.
     #[must_use]
     pub fn not_ready(&self) -> Option<String> {
         if self.0.gate.cluster() == ClusterId::default() {
             return Some(format!("this node belongs to no cluster yet: {}", self.waits_for()));
+        }
+        if self.is_suspended() {
+            return Some(format!("this node serves nothing: {}", self.waits_for()));
         }
         let leaders = self.leaders();
         let knows_none = leaders.iter().all(Option::is_none);
