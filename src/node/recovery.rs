@@ -6,6 +6,8 @@
 //! cluster become committed. Nodes of the old cluster are refused because of their cluster id.
 //!
 //! Changes that only the lost nodes had stored are lost, and cannot be detected here.
+//!
+//! The functions that inspect a stopped node are here, too. Its start and its join also use them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -70,6 +72,18 @@ pub async fn other_members(env: &Env) -> Result<BTreeMap<NodeId, String>, Recove
     close(opened).await;
     let others = map?.nodes.into_iter().filter(|(node, _)| *node != home.node_id);
     Ok(others.map(|(node, known)| (node, known.client_address)).collect())
+}
+
+/// Whether the node on the data directory of `env` is the only voter of some partition. A start on a copy asks this.
+pub(super) async fn is_only_voter(env: &Env) -> Result<bool, StorageError> {
+    let (_, Some(home)) = storage::prepare(env)? else {
+        return Ok(false);
+    };
+    let opened = open(env, &home, false, Arc::new(|_| ()))?;
+    let is_alone = |partition| Ok(Ending::of(&opened, &home, partition)?.members.is_alone(home.node_id));
+    let alone: Result<Vec<bool>, StorageError> = PartitionId::all(home.partitions).map(is_alone).collect();
+    close(opened).await;
+    Ok(alone?.contains(&true))
 }
 
 /// The last log entry of each partition on a stopped node, to find the best of several remaining nodes: as in
@@ -201,7 +215,7 @@ fn newest_state(
 }
 
 /// Opens the data directory while no node runs on it. `for_good` also deletes refusals of other nodes that are stored
-/// there.
+/// there, and accepts a copy.
 fn open(env: &Env, home: &Home, for_good: bool, on_failure: FailureHandler) -> Result<Opened, StorageError> {
     let identity = storage::Identity {
         cluster: home.cluster.clone(),
@@ -292,7 +306,7 @@ struct Ending {
 
 impl Ending {
     /// Reads the log of `partition`.
-    fn of(opened: &Opened, home: &Home, partition: PartitionId) -> Result<Self, RecoverError> {
+    fn of(opened: &Opened, home: &Home, partition: PartitionId) -> Result<Self, StorageError> {
         let loaded = opened.state.load(partition, &mut |_, _| Ok(()))?;
         let storage::Recovered { hard_state, log } = opened.log.recover(partition)?;
         let mark = loaded.mark;

@@ -21,7 +21,7 @@ use crate::node::handle::Inner;
 use crate::node::join::map_node;
 use crate::node::map::{self, OnMap};
 use crate::node::partitions::ActorStart;
-use crate::node::recovery::{RecoverError, other_members};
+use crate::node::recovery::is_only_voter;
 use crate::node::roster::NodeRoster;
 use crate::node::{Node, NodeFailure, NodeHandle, Running, StartError, checks, housekeeping, ticker};
 use crate::partition::actor::{OnFailure, OnMembers};
@@ -240,21 +240,19 @@ async fn open_storage(
     };
     let open = |options| storage::open_with(env, &identity, Arc::clone(&on_failure), options);
     match open(options) {
-        Err(StorageError::Copied { .. }) if !is_alone(env).await? => open(storage::Options {
-            accept_copy: true,
-            ..options
-        }),
+        // Other voters know how many commits this node has made, and refuse a copy that lacks some.
+        Err(StorageError::Copied { directory }) if !is_only_voter(env).await? => {
+            tracing::warn!(
+                "{directory} is a copy of a data directory whose node was running or had crashed. The other nodes check that it is complete. If \
+                 they run on such copies, too, locks may be lost and fencing tokens may repeat: then stop them, and start each with --first-token N, \
+                 where N is greater than every token that was granted"
+            );
+            open(storage::Options {
+                accept_copy: true,
+                ..options
+            })
+        }
         opened => opened,
-    }
-}
-
-/// Whether the data directory is that of the only node of a cluster. Otherwise the other nodes know how many commits
-/// this one has made, and refuse a copy that lacks some.
-async fn is_alone(env: &Env) -> Result<bool, StorageError> {
-    match other_members(env).await {
-        Ok(others) => Ok(others.is_empty()),
-        Err(RecoverError::Storage(error)) => Err(error),
-        Err(_) => Ok(false),
     }
 }
 

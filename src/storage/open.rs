@@ -80,7 +80,8 @@ pub struct Options {
     pub ignore_refusal: bool,
     /// Accept a copy of a directory whose node had not stopped cleanly.
     pub accept_copy: bool,
-    /// Whether the directory is opened to recover its cluster, and not to run a node.
+    /// Whether the directory is opened to inspect or recover it, and not to run a node. A refused directory or a copy
+    /// can then be opened, and stays what it is.
     pub is_recovery: bool,
 }
 
@@ -405,8 +406,14 @@ fn check_original(
     options: &Options,
 ) -> Result<(), StorageError> {
     let file = env.disk.directory().map(|directory| directory.join(engine.file()));
-    let is_copy = last_run.start(file.and_then(|file| created_us(&file)))?;
+    last_run.start(file.and_then(|file| created_us(&file)))?;
+    let is_copy = last_run.is_copy()?;
     if is_copy && (options.accept_copy || options.ignore_refusal) {
+        if options.ignore_refusal && !options.is_recovery {
+            tracing::warn!(
+                "this data directory is a copy that may lack the latest locks; it is used because of --ignore-refusal"
+            );
+        }
         last_run.accept_copy()?;
     } else if is_copy && !options.is_recovery {
         let directory = env.disk.location();

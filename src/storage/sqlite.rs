@@ -63,6 +63,15 @@ impl SqliteBlobs {
         };
         let path = directory.join(name);
         let log = read_log(disk)?;
+        // SQLite would create an empty database, and delete its log.
+        if !log.is_empty()
+            && path
+                .metadata()
+                .is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+        {
+            let reason = format!("it is missing, but {SQLITE_WAL_FILE} was written before");
+            return Err(StorageError::Corrupt { file, reason });
+        }
         let opened = connect(&path).and_then(|writer| {
             let recovered = writer.query_row("PRAGMA wal_checkpoint(PASSIVE)", (), |row| row.get::<_, i64>(1))?;
             writer.execute_batch(SCHEMA)?;

@@ -376,3 +376,17 @@ async fn the_status_shows_the_log_engine_of_the_first_start() {
     let status = String::from_utf8_lossy(&status.stdout);
     assert!(status.contains(" with redb "), "{status}");
 }
+
+#[tokio::test]
+async fn a_missing_file_of_sqlite_is_called_missing_and_can_be_put_back() {
+    let single = Single::new();
+    single.cluster_id(&["--log-engine", "sqlite"]).await;
+    let (file, elsewhere) = (
+        single.data().join("blobs.sqlite"),
+        single.directory.path().join("moved"),
+    );
+    std::fs::rename(&file, &elsewhere).unwrap();
+    single.refuses_with(78, &[], &["blobs.sqlite", "it is missing"]).await;
+    std::fs::rename(&elsewhere, &file).unwrap();
+    single.starts().await;
+}

@@ -5,7 +5,7 @@ use kapu::types::NodeId;
 use crate::data_dir::copy_directory;
 use crate::harness::{Cluster, PARTITIONS, free_address};
 use crate::ledger::HELD;
-use crate::process::{stderr, until};
+use crate::process::{kapu, run, stderr, until};
 use crate::requests::{holder, must_lock, name, owner};
 
 /// Symptom: two nodes that had founded their cluster again ended, and did not start any more, although their disks
@@ -280,10 +280,65 @@ async fn a_member_starts_on_a_copy_that_was_made_after_its_crash() {
     let mut cluster = Cluster::start(3).await;
     let (id, spare) = (NodeId(2), Cluster::planned(3, PARTITIONS));
     cluster.kill(id);
+    replace_by_copy(&cluster, &spare, id);
+    cluster.start_node(id);
+    cluster.kill(NodeId(1));
+    must_lock(&cluster.client().await, &name("needs"), &owner("the copy"), HELD).await;
+    assert!(cluster.log(id).contains("is a copy"), "{}", cluster.log(id));
+}
+
+/// Symptom: a node repeated its tokens on an outdated copy. It relied on another node that had no vote.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_voter_refuses_a_copy_also_if_it_knows_other_nodes() {
+    let mut cluster = Cluster::start_with_flags(1, &["--replication", "1"]).await;
+    let (id, spare) = (NodeId(1), Cluster::planned(1, PARTITIONS));
+    cluster.add(2, id);
+    cluster.settled(NodeId(2)).await;
+    cluster.kill(NodeId(2));
+    cluster.kill(id);
+    replace_by_copy(&cluster, &spare, id);
+    cluster.start_node(id);
+    assert_eq!(cluster.exit(id).await, Some(78), "{}", cluster.log(id));
+    assert!(cluster.log(id).contains("is a copy"), "{}", cluster.log(id));
+}
+
+fn replace_by_copy(cluster: &Cluster, spare: &Cluster, id: NodeId) {
     copy_directory(&cluster.data_dir(id), &spare.data_dir(id));
     cluster.wipe(id);
     copy_directory(&spare.data_dir(id), &cluster.data_dir(id));
-    cluster.start_node_with(id, &[]);
-    cluster.kill(NodeId(1));
-    must_lock(&cluster.client().await, &name("needs"), &owner("the copy"), HELD).await;
+}
+
+/// Symptom: a node was started on a copy from the time before other nodes had joined it. They refused it, but it was
+/// the only voter on that disk, and granted the same locks as they did.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_suspended_node_grants_nothing_also_if_it_is_the_only_voter() {
+    let mut cluster = Cluster::start(1).await;
+    let (id, spare) = (NodeId(1), Cluster::planned(1, PARTITIONS));
+    assert_eq!(cluster.terminate(id).await, Some(0));
+    copy_directory(&cluster.data_dir(id), &spare.data_dir(id));
+    cluster.start_node(id);
+    for new in [2, 3] {
+        let new = cluster.add(new, id);
+        cluster.settled(new).await;
+    }
+    cluster.kill(id);
+    cluster.wipe(id);
+    copy_directory(&spare.data_dir(id), &cluster.data_dir(id));
+    cluster.start_node(id);
+    until("the node is suspended", async || {
+        cluster.log(id).contains("is suspended").then_some(())
+    })
+    .await;
+    assert!(cluster.log(id).contains("is a copy"), "{}", cluster.log(id));
+
+    let endpoint = cluster.endpoint(id);
+    let status = async || run(kapu().args(["status", "--endpoints", endpoint, "--output", "json"])).await;
+    until("it leads", async || {
+        String::from_utf8_lossy(&status().await.stdout)
+            .contains("\"role\":\"leader")
+            .then_some(())
+    })
+    .await;
+    let output = run(kapu().args(["try-lock", "a", "--timeout", "2s", "--endpoints", endpoint])).await;
+    assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
 }

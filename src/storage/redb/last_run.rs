@@ -1,6 +1,7 @@
 //! What `log.redb` knows of the last run of the node, so that the next start notices files that are outdated copies.
 //!
-//! Peers notice that, too. A node without peers has only these checks, and would otherwise repeat fencing tokens.
+//! Peers notice that, too. The only voter of a partition has only these checks, and would otherwise repeat
+//! fencing tokens.
 
 use redb::{ReadableTable as _, Table, TableDefinition, WriteTransaction};
 
@@ -10,9 +11,11 @@ use crate::storage::StorageError;
 const LAST_RUN: TableDefinition<&str, u64> = TableDefinition::new("last_run");
 /// The number of the last blob at the last clean stop.
 const LAST_BLOB: &str = "last_blob";
-/// From a start until a clean stop: when the file of the blobs was created, in microseconds. A copy has a later time.
+/// When the file of the blobs was created, in microseconds. A copy has a later time.
 const FILE_CREATED: &str = "file_created";
-/// The directory is a copy of one that was not stopped cleanly, and no operator has accepted it yet.
+/// Exists from a start until a clean stop.
+const IS_RUNNING: &str = "is_running";
+/// The directory is a copy of one that was not stopped cleanly, and it was not accepted yet.
 const IS_COPY: &str = "is_copy";
 
 /// The table `last_run`, in a transaction. All methods fail if redb fails.
@@ -34,17 +37,26 @@ impl<'t> LastRun<'t> {
     }
 
     /// Records a start. `created` is the time at which the file of the blobs was created, if the file system knows it.
-    /// Returns whether the directory is a copy of one that was not stopped cleanly. That stays so until
-    /// [`LastRun::accept_copy`], because `kapu recover` also opens and closes a directory that it does not change.
-    pub fn start(&mut self, created: Option<u64>) -> Result<bool, StorageError> {
-        if self
+    pub fn start(&mut self, created: Option<u64>) -> Result<(), StorageError> {
+        let is_other_file = self
             .get(FILE_CREATED)?
             .zip(created)
-            .is_some_and(|(then, now)| then != now)
-        {
+            .is_some_and(|(then, now)| then != now);
+        if is_other_file && self.get(IS_RUNNING)?.is_some() {
             self.set(IS_COPY, Some(1))?;
+        } else if is_other_file {
+            tracing::warn!(
+                "this data directory is a copy that was made after a clean stop. It is outdated if the node has run since then. A single node then \
+                 repeats fencing tokens: stop it, and run `kapu recover`"
+            );
         }
-        self.set(FILE_CREATED, created)?;
+        self.set(IS_RUNNING, Some(1))?;
+        self.set(FILE_CREATED, created)
+    }
+
+    /// Whether a start has found that the directory is a copy of one that was not stopped cleanly. That stays so until
+    /// [`LastRun::accept_copy`], because an inspection also opens and closes the directory.
+    pub fn is_copy(&self) -> Result<bool, StorageError> {
         Ok(self.get(IS_COPY)?.is_some())
     }
 
@@ -56,7 +68,7 @@ impl<'t> LastRun<'t> {
     /// Records a clean stop. From now on, a copy of the directory is complete.
     pub fn stop(&mut self, last_blob: u64) -> Result<(), StorageError> {
         self.set(LAST_BLOB, Some(last_blob))?;
-        self.set(FILE_CREATED, None)
+        self.set(IS_RUNNING, None)
     }
 
     fn get(&self, name: &str) -> Result<Option<u64>, StorageError> {
