@@ -3,6 +3,8 @@
 //! The modules that enforce a limit also have the tests for it. Limits that an operator can change are in
 //! [`crate::config`].
 
+mod checks;
+
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
@@ -280,9 +282,9 @@ pub const FORWARDED_REQUESTS_MAX: usize = 64 * 1024;
 pub const PLACES_KEPT_MAX: usize = PIPELINE_WAITERS_MAX;
 /// The maximum number of requests in progress in one stream of Kahuna or etcd. At the limit, the stream is not read.
 pub const STREAM_REQUESTS_MAX: usize = 256;
-/// The maximum number of sessions that one stream of etcd renews at a time. Each of its keep-alives may need all
-/// partitions, and together they must not reach [`FORWARDED_REQUESTS_MAX`].
-pub const PROXY_RENEWALS_MAX: usize = 1024;
+/// The maximum number of partitions in which one call renews or ends a lease of etcd at a time. The limit is not shared
+/// between calls, because a lease in a partition without a leader must not delay other leases.
+pub const LEASE_REQUESTS_MAX: usize = 128;
 /// The maximum size of the body of a REST request, in bytes. JSON needs up to six bytes for each byte of a text.
 pub const BODY_BYTES_MAX: usize = 6 * REQUEST_BYTES_MAX;
 /// The maximum time in which the body of a REST request must arrive.
@@ -442,5 +444,3 @@ pub const fn peer_connections(descriptors: usize) -> usize {
 const fn min(a: usize, b: usize) -> usize {
     if a < b { a } else { b }
 }
-
-mod checks;

@@ -6,7 +6,8 @@ const _: () = {
     assert!(HELD_LOCK_COST_BYTES <= WAITER_COST_BYTES);
     // After a change of leader, all waiters of a client repeat their requests at once.
     assert!(PIPELINE_WAITERS_MAX * 2 <= PENDING_REQUESTS_MAX);
-    assert!(PROXY_RENEWALS_MAX * 16 <= FORWARDED_REQUESTS_MAX);
+    // One stream of keep-alives leaves room for other clients.
+    assert!(STREAM_REQUESTS_MAX * LEASE_REQUESTS_MAX * 2 <= FORWARDED_REQUESTS_MAX);
     assert!(PEER_CONNECTIONS_MAX > NODES_MAX * 2 + 64);
     assert!(RESOURCE_BYTES_MAX + OWNER_BYTES_MAX + INFO_BYTES_MAX + 256 <= REQUEST_BYTES_MAX);
     assert!(REQUEST_BYTES_MAX <= COMMAND_BYTES_MAX);

@@ -7,10 +7,11 @@ use super::Objections;
 use super::source::{Source, lines_with, names_below};
 
 /// Pure files and folders.
-const PURE: [&str; 12] = [
+const PURE: [&str; 13] = [
     "src/types.rs",
     "src/types/",
     "src/limits.rs",
+    "src/limits/",
     "src/error.rs",
     "src/machine.rs",
     "src/status.rs",

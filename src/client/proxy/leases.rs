@@ -28,7 +28,7 @@ mod tests;
 use std::fmt;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::Proxy;
 use crate::client::ClientError;
@@ -171,7 +171,7 @@ impl Proxy {
         }
         let mut links = self.links(id, home).await?;
         if let Some(Links { unready, .. }) = links.take_if(|links| !links.unready.is_empty()) {
-            try_join_all(
+            try_join_limited(
                 unready
                     .iter()
                     .map(|partition| self.create(id, home, *partition, ttl_ms)),
@@ -183,7 +183,7 @@ impl Proxy {
         let Some(Links { ready, .. }) = links else {
             return Ok(None);
         };
-        let renewed = try_join_all(ready.iter().map(|other| self.renew(id, *other, ttl_ms))).await?;
+        let renewed = try_join_limited(ready.iter().map(|other| self.renew(id, *other, ttl_ms))).await?;
         if lease.is_closing || renewed.contains(&false) {
             self.close_all(id, &lease).await?;
             return Ok(None);
@@ -379,7 +379,6 @@ impl Proxy {
 
     /// Returns false if the session has ended.
     async fn renew(&self, id: LeaseId, session: Session, ttl_ms: u64) -> Result<bool, ClientError> {
-        let _permit = self.renewals.acquire().await;
         let extend = Command::Extend {
             resource: self.session(id, session.partition),
             owner: id.session_owner(session.partition),
@@ -408,7 +407,7 @@ impl Proxy {
         let Links { ready, unready } = self.links(id, home).await?.unwrap_or_default();
         let mut others = unready;
         others.extend(ready.iter().map(|session| session.partition));
-        try_join_all(others.iter().map(|other| self.close_other(id, home, *other))).await?;
+        try_join_limited(others.iter().map(|other| self.close_other(id, home, *other))).await?;
         self.close(id, home.partition, HoldId::Token(home.token)).await
     }
 
@@ -464,6 +463,15 @@ impl Proxy {
     fn home(&self, id: LeaseId) -> PartitionId {
         PartitionId(u32::try_from(id.0 % u64::from(self.partitions)).expect("below a u32"))
     }
+}
+
+/// Sends the requests of one lease to its partitions, a limited number at a time. The results are in any order.
+fn try_join_limited<T, F: Future<Output = Result<T, ClientError>>>(
+    requests: impl Iterator<Item = F>,
+) -> impl Future<Output = Result<Vec<T>, ClientError>> {
+    // With the closure of the iterator inside, the compiler cannot prove that the future is `Send`.
+    let requests = stream::iter(Vec::from_iter(requests));
+    requests.buffer_unordered(limits::LEASE_REQUESTS_MAX).try_collect()
 }
 
 fn valid_ttl(ms: u64) -> u64 {

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 use super::Client;
-use crate::limits;
 use crate::types::Identity;
 pub use leases::{LeaseId, LeaseStatus};
 pub use observe::{Holders, Observed};
@@ -27,20 +26,17 @@ pub struct Proxy {
     identity: Identity,
     /// One permit for each place in a line.
     places: Arc<Semaphore>,
-    /// One permit for each renewal of a session that is in progress.
-    renewals: Arc<Semaphore>,
 }
 
 impl Proxy {
     /// A proxy for `identity`, in a cluster with this number of partitions. All proxies of a node share `places`.
     #[must_use]
-    pub fn new(client: Client, partitions: u32, identity: Identity, places: Arc<Semaphore>) -> Self {
+    pub const fn new(client: Client, partitions: u32, identity: Identity, places: Arc<Semaphore>) -> Self {
         Self {
             client,
             partitions,
             identity,
             places,
-            renewals: Arc::new(Semaphore::new(limits::PROXY_RENEWALS_MAX)),
         }
     }
 
