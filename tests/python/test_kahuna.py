@@ -130,9 +130,22 @@ def test_a_lock_stays_held_when_its_leader_is_killed(locker, cluster, name, part
 
 
 @pytest.mark.parametrize(
-    ("wrong", "words"), [({"owner": "me!"}, "base64"), ({"expiresMs": -1}, "expiresMs is -1"), ({"durability": 7}, "is 7")]
+    ("wrong", "words"),
+    [
+        ({"owner": "me!"}, "base64"),
+        ({"expiresMs": -1}, "expiresMs is -1"),
+        ({"durability": 7}, "is 7"),
+        ({"durability": "Persistent"}, "Persistent"),
+    ],
 )
 def test_invalid_input_over_rest_has_a_reason(follower, name, wrong, words):
     body = {"resource": name, "owner": "bWU=", "expiresMs": LONG_MS, **wrong}
     reply = follower.post("/v1/locks/try-lock", **body).json()
     assert reply["type"] == kahuna.INVALID_INPUT and words in reply["detail"]
+
+
+def test_the_case_of_a_field_does_not_matter_over_rest(follower, name):
+    """Symptom: `Durability` was ignored, so the caller took the ephemeral lock, and excluded nobody."""
+    body = {"Resource": name, "Owner": "bWU=", "ExpiresMs": LONG_MS, "Durability": 1}
+    poll(lambda: follower.post("/v1/locks/try-lock", **body).json()["type"] == kahuna.LOCKED)
+    assert follower.holder(name)["owner"] == "me"
