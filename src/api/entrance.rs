@@ -23,7 +23,7 @@ use crate::config::CLIENT_ADDRESS_DEFAULT;
 use crate::error::{AdminError, CallError, Denied, NotLeader, RequestError};
 use crate::lock::{Command, ForcedRelease, HoldId, Outcome, Request};
 use crate::security::Access;
-use crate::service::OutcomeCallback;
+use crate::service::{OutcomeCallback, TIMEOUT_DEFAULT};
 use crate::status::NodeStatus;
 use crate::trace;
 use crate::types::{ClusterId, NodeId, PartitionId, Resource};
@@ -45,6 +45,8 @@ pub type Replies<T> = BoxStream<'static, Result<T, Status>>;
 pub struct Entrance {
     port: Arc<Port>,
     principal: Arc<Principal>,
+    /// For each request of a call whose protocol has no timeout of its own.
+    pub timeout: Duration,
 }
 
 /// An outcome, and where it comes from.
@@ -67,6 +69,7 @@ impl Entrance {
         Self {
             port,
             principal: Arc::new(principal),
+            timeout: TIMEOUT_DEFAULT,
         }
     }
 
@@ -91,7 +94,9 @@ impl Entrance {
         let client =
             Client::new(env.clone(), [&port.client_address]).or_else(|_| Client::new(env, [CLIENT_ADDRESS_DEFAULT]));
         Proxy::new(
-            client.expect("the default is a valid endpoint"),
+            client
+                .expect("the default is a valid endpoint")
+                .with_timeout(self.timeout),
             port.partitions,
             self.principal.identity(),
             Arc::clone(&port.places),

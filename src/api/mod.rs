@@ -70,7 +70,7 @@ pub struct Options {
     pub open_probes: bool,
     /// Whether browsers may call the node by any host name. Only TLS makes that safe.
     pub any_host: bool,
-    /// This part of the status comes from the tasks that watch the files and the surroundings of the node.
+    /// This part of the status comes from the tasks that watch the files and look for a second cluster.
     pub findings: watch::Receiver<Findings>,
     /// Whether gRPC reflection describes the services.
     pub reflection: bool,

@@ -14,9 +14,8 @@ use crate::limits;
 
 /// The task for the requests of one stream. Dropping this cancels them.
 ///
-/// They start in the order in which they arrive, so an unlock rarely overtakes the lock request before it. It still can
-/// while the forwarder looks for a leader. With a task for each request, it usually would. The caller limits their
-/// number.
+/// They start in the order in which they arrive, so an unlock can overtake its lock request only while the forwarder
+/// looks for a leader. Separate tasks would start in any order. The caller limits their number.
 pub struct StreamTask(mpsc::UnboundedSender<BoxFuture<'static, ()>>);
 
 impl StreamTask {

@@ -67,7 +67,7 @@ pub struct Retry {
     /// The endpoints that needed more time than an attempt had, each with the number of such attempts.
     slow: BTreeMap<String, u32>,
     /// Whether each endpoint counts as slow from the start.
-    is_patient: bool,
+    all_are_slow: bool,
     is_command: bool,
     backoff: Backoff,
     followed: bool,
@@ -99,7 +99,7 @@ impl Retry {
             timeout,
             waiting_timeout: None,
             slow: BTreeMap::new(),
-            is_patient: false,
+            all_are_slow: false,
             is_command: matches!(request, Request::Command(_)),
             backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
             followed: false,
@@ -130,18 +130,17 @@ impl Retry {
         self
     }
 
-    /// If `is_patient` is true, the first attempt already has the time for a slow disk.
-    pub const fn with_patience(mut self, is_patient: bool) -> Self {
-        self.is_patient = is_patient;
+    /// If `all_are_slow` is true, the first attempt at each endpoint already has the time for a slow disk.
+    pub const fn with_slow_endpoints(mut self, all_are_slow: bool) -> Self {
+        self.all_are_slow = all_are_slow;
         self
     }
 
-    /// The timeout of an attempt at `endpoint` that begins at `now`. Only a node that took a request and did not
-    /// execute it in time gets more time: its disk may be slow, and nodes that do not answer at all must not use up the
-    /// time.
+    /// The timeout of an attempt at `endpoint` that begins at `now`. A slow node gets more time: one that took a
+    /// request and did not execute it in time. Nodes that do not answer at all must not use up the time.
     pub fn attempt_timeout(&self, endpoint: &str, now: Duration) -> Duration {
         let left = self.deadline().saturating_sub(now);
-        let doublings = self.slow.get(endpoint).unwrap_or(&0) + u32::from(self.is_patient);
+        let doublings = self.slow.get(endpoint).unwrap_or(&0) + u32::from(self.all_are_slow);
         let slower = (doublings > 0).then(|| 1 << doublings.min(8));
         if let Some(timeout) = self.waiting_timeout {
             return timeout.saturating_mul(slower.unwrap_or(1)).min(left);

@@ -69,3 +69,13 @@ def test_a_rest_call_without_a_leader_is_unavailable(calls):
 def test_a_rest_call_whose_forward_is_lost_is_unknown(calls):
     replies = [call.result() for call in calls["forwarded"]]
     assert (504, "urn:kapu:unknown") in [(reply.status_code, reply.json()["type"]) for reply in replies]
+
+
+def test_a_rest_call_can_have_a_shorter_timeout(node):
+    def get(path, ms):
+        return node.send_once("GET", path, headers={"kapu-timeout-ms": ms})
+
+    assert get("/v1/lock?resource=a", "20").status_code == 503
+    assert "which nodes are missing; tried for 20ms" in get("/v1/locks", "20").json()["detail"]
+    for wrong in "0", "10001", "1s":
+        assert "from 1 to 10000" in get("/v1/lock?resource=a", wrong).json()["detail"]

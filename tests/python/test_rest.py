@@ -136,6 +136,8 @@ def test_a_wrong_field_is_invalid_input(follower, name, wrong):
 
 def test_a_wrong_body_path_or_method_is_a_problem(follower):
     assert problem(follower.send("POST", "/v1/lock", data="{")) == (400, "invalid-input")
+    detail = follower.post("/v1/lock", resource="a", owner="a", ttl_ms="long").json()["detail"]
+    assert detail.startswith("the body is invalid: ttl_ms: ")
     assert problem(follower.get("/v1/nothing")) == (404, "wrong-path")
     assert problem(follower.get("/v1/unlock")) == (405, "wrong-method")
 

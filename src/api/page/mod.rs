@@ -29,7 +29,7 @@ pub fn router() -> Router {
         .route("/page/transfer-leader", post(cluster::transfer_leader))
         .route("/page/locks", get(locks::overview))
         .route("/page/lock", get(locks::details))
-        .route_layer(axum::middleware::from_fn(super::rest::check_cluster))
+        .route_layer(axum::middleware::from_fn(super::rest::read_headers))
         .route("/", get(page))
 }
 

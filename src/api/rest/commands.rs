@@ -15,7 +15,6 @@ use super::{Json, Node, answer, respond};
 use crate::client::ClientError;
 use crate::clock::{Clock, SystemClock, millis};
 use crate::lock::{Acquire, Outcome};
-use crate::service::TIMEOUT_DEFAULT;
 use crate::wire::pb;
 
 #[derive(Deserialize, ToSchema)]
@@ -78,7 +77,7 @@ pub async fn lock(Extension(entrance): Node, Json(body): Json<Lock>) -> Result<R
         info: body.info,
         lock_delay_ms: body.lock_delay_ms,
     })?;
-    let try_lock = || entrance.request(wanted.clone().into(), TIMEOUT_DEFAULT);
+    let try_lock = || entrance.request(wanted.clone().into(), entrance.timeout);
     let (start, mut waited_ms) = (SystemClock.now(), 0);
     let mut answered = try_lock().await?;
     // The lease of the place may end between the turn and the next request.

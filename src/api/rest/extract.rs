@@ -1,6 +1,9 @@
 //! Reads bodies and query strings within their limits, and reports each mistake as a [`Problem`].
 
+use std::error::Error as _;
+
 use axum::body::{Body, to_bytes};
+use axum::extract::rejection::JsonRejection;
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -69,8 +72,12 @@ pub fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
             "the body must be a JSON object; /openapi.json describes its fields",
         ));
     }
-    let parsed = axum::Json::from_bytes(body).map_err(|error| Problem::new(Kind::InvalidInput, error.body_text()));
-    Ok(parsed?.0)
+    // The source of the error names the field.
+    let invalid = |error: JsonRejection| {
+        let reason = error.source().map_or_else(|| error.body_text(), ToString::to_string);
+        Problem::new(Kind::InvalidInput, format!("the body is invalid: {reason}"))
+    };
+    Ok(axum::Json::from_bytes(body).map_err(invalid)?.0)
 }
 
 /// The parameters in a query string.

@@ -12,6 +12,7 @@ mod terraform;
 mod watch;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::Request;
 use axum::middleware::{self, Next};
@@ -25,12 +26,16 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::entrance::{Answered, CLUSTER_KEY, Entrance, LEADER_KEY};
+use crate::clock::millis;
 use crate::lock::{self, Outcome};
 use crate::service::TIMEOUT_DEFAULT;
 pub use extract::{Json, Params};
 use problem::Kind;
 pub use problem::Problem;
 pub use queries::Holder;
+
+/// The header that shortens the time for which a node looks for a leader.
+const TIMEOUT_KEY: &str = "kapu-timeout-ms";
 
 type Node = Extension<Entrance>;
 
@@ -40,7 +45,8 @@ type Node = Extension<Entrance>;
         title = "kapu",
         description = "Distributed locks with leases and fencing tokens. Any node answers any call. Send the id of the \
             cluster in the header `kapu-cluster`, so that nodes of other clusters refuse the call. The header \
-            `kapu-leader-address` of a reply names the node that answers faster. The limits of texts count bytes of UTF-8."
+            `kapu-leader-address` of a reply names the node that answers faster. A node looks for a leader \
+            for 10 s, or for the milliseconds in the header `kapu-timeout-ms`. The limits of texts count bytes of UTF-8."
     ),
     security((), ("token" = [])),
     components(schemas(Problem, watch::LockEvent))
@@ -69,23 +75,43 @@ pub fn router() -> Router {
     let description = Arc::new(description);
     router
         .route("/v1/terraform/{*resource}", any(terraform::answer))
-        .route_layer(middleware::from_fn(check_cluster))
+        .route_layer(middleware::from_fn(read_headers))
         .route("/openapi.json", get(async move || Json(&*description).into_response()))
 }
 
-pub async fn check_cluster(Extension(entrance): Node, request: Request, next: Next) -> Result<Response, Problem> {
+/// Applies the headers that each call may have.
+pub async fn read_headers(
+    Extension(mut entrance): Node,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
     if let Some(value) = request.headers().get(CLUSTER_KEY) {
         let cluster = String::from_utf8_lossy(value.as_bytes()).parse();
         let invalid = |error| Problem::new(Kind::InvalidInput, format!("the header {CLUSTER_KEY}: {error}"));
         entrance.require_cluster(cluster.map_err(invalid)?)?;
     }
+    if let Some(value) = request.headers().get(TIMEOUT_KEY) {
+        entrance.timeout = parse_timeout(&String::from_utf8_lossy(value.as_bytes()))?;
+        request.extensions_mut().insert(entrance);
+    }
     Ok(next.run(request).await)
 }
 
+fn parse_timeout(text: &str) -> Result<Duration, Problem> {
+    let max = millis(TIMEOUT_DEFAULT);
+    let ms = text.parse().ok().filter(|ms| (1..=max).contains(ms));
+    let detail = || format!("the header {TIMEOUT_KEY} is {text:?}; give a number of milliseconds from 1 to {max}");
+    ms.map(Duration::from_millis)
+        .ok_or_else(|| Problem::new(Kind::InvalidInput, detail()))
+}
+
 pub fn wrong_path(path: &str) -> Problem {
-    let advice = match path.starts_with("/v3/") {
-        true => "it serves etcd's locks, leases and elections only with gRPC. For locks over HTTP, see /openapi.json",
-        false => "/openapi.json describes its calls for locks",
+    let advice = match path {
+        "/health" | "/healthz" => "its health checks are /livez and /readyz",
+        _ if path.starts_with("/v3/") => {
+            "it serves etcd's locks, leases and elections only with gRPC. For locks over HTTP, see /openapi.json"
+        }
+        _ => "/openapi.json describes its calls for locks",
     };
     Problem::new(Kind::WrongPath, format!("kapu does not serve {path}; {advice}"))
 }
@@ -103,7 +129,7 @@ async fn answer<T: Serialize>(
     request: lock::Request,
     reply: impl FnOnce(Outcome) -> Result<T, Outcome>,
 ) -> Result<Response, Problem> {
-    Ok(respond(entrance.request(request, TIMEOUT_DEFAULT).await?, reply))
+    Ok(respond(entrance.request(request, entrance.timeout).await?, reply))
 }
 
 fn respond<T: Serialize>(answered: Answered, reply: impl FnOnce(Outcome) -> Result<T, Outcome>) -> Response {

@@ -17,7 +17,6 @@ use super::{Json, Node};
 use crate::api::Entrance;
 use crate::limits;
 use crate::lock::{Acquire, Command, HoldId, Holder, Outcome, Request};
-use crate::service::TIMEOUT_DEFAULT;
 use crate::types::{AcquisitionId, Info, Owner, Resource, check_ttl};
 
 #[derive(Deserialize)]
@@ -73,7 +72,7 @@ pub async fn answer(
 }
 
 async fn execute(entrance: &Entrance, request: Request) -> Result<Outcome, Problem> {
-    Ok(entrance.request(request, TIMEOUT_DEFAULT).await?.outcome)
+    Ok(entrance.request(request, entrance.timeout).await?.outcome)
 }
 
 fn owner_of(body: &[u8]) -> Result<Owner, Problem> {

@@ -64,7 +64,7 @@ impl Client {
 
     /// Makes attempts until there is an outcome, for at most `timeout`.
     pub(in crate::client) async fn perform(&self, request: &Request, timeout: Duration) -> Result<Answer, ClientError> {
-        let retry = Retry::new(request, self.now(), timeout).with_patience(self.core.env.caller.finds_leader());
+        let retry = Retry::new(request, self.now(), timeout).with_slow_endpoints(self.core.env.caller.finds_leader());
         self.perform_with(request, retry).await
     }
 
@@ -124,11 +124,17 @@ impl Client {
         retry.failed(endpoint.as_str(), error, redirected, now, &mut *lock(&self.core.rng))
     }
 
-    /// Replaces the reason of an error if the cluster has no leader because it is not founded yet.
+    /// Replaces the reason of an error if the cluster is not founded yet, or if the count of the nodes that answer
+    /// would mislead.
     fn explain(&self, error: ClientError) -> ClientError {
         match (error, &*lock(&self.core.founding)) {
             (ClientError::NoLeader { timeout, .. }, Some(waits_for)) => {
                 let reason = format!("the cluster is not founded yet: {waits_for}");
+                ClientError::NoLeader { timeout, reason }
+            }
+            (ClientError::NoLeader { timeout, .. }, None) if self.core.env.caller.finds_leader() => {
+                let reason = "a partition has no leader; if that lasts, `kapu status` shows which nodes are missing";
+                let reason = reason.to_owned();
                 ClientError::NoLeader { timeout, reason }
             }
             (error, _) => error,
