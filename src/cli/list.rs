@@ -7,12 +7,12 @@ use crate::cli::holder::with_identity;
 use crate::cli::output::{Output, Report, note, printable, table};
 use crate::client::Client;
 use crate::lock::{ListRange, Listed};
-use crate::types::{Permits, Resource, check_prefix};
+use crate::types::{Permits, Resource, SESSION_PREFIX, check_prefix};
 
 /// Arguments of `kapu list`.
 #[derive(Debug, clap::Args)]
 pub struct ListArgs {
-    /// Only locks whose names begin with this text
+    /// Only locks whose names begin with this text. Sessions and leases of etcd are shown only with a prefix: .session/
     #[arg(default_value = "", hide_default_value = true, value_parser = check_prefix)]
     prefix: String,
     /// List those who wait, in the order in which they get the lock
@@ -61,6 +61,7 @@ struct Item {
 /// # Errors
 /// [`Failure`] if a partition does not reply.
 pub async fn run(args: ListArgs, client: &Client, output: Output) -> Result<Exit, Failure> {
+    let (hides_sessions, mut has_sessions) = (args.prefix.is_empty(), false);
     let range = ListRange {
         waiters: args.waiting,
         prefix: args.prefix,
@@ -72,6 +73,10 @@ pub async fn run(args: ListArgs, client: &Client, output: Output) -> Result<Exit
         more: false,
     };
     while let Some(listed) = list.next().await? {
+        if hides_sessions && listed.resource.as_str().starts_with(SESSION_PREFIX) {
+            has_sessions = true;
+            continue;
+        }
         let last = page.items.last();
         // The list continues after a whole lock, but the line of one lock may be long.
         let is_next_lock = |last: &&Item| args.waiting || last.resource != listed.resource.as_str();
@@ -91,6 +96,11 @@ pub async fn run(args: ListArgs, client: &Client, output: Output) -> Result<Exit
         page.items.push(Item::of(listed, args.waiting));
     }
     output.print(&page)?;
+    if has_sessions {
+        note(format_args!(
+            "sessions and leases of etcd are not shown; see `kapu list {SESSION_PREFIX}`"
+        ));
+    }
     Ok(Exit::Yes)
 }
 

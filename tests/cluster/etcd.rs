@@ -185,6 +185,19 @@ async fn a_keep_alive_fails_if_one_session_has_ended() {
     }
     let session = ".session/1/lease/0000000000000004";
     let (_, token, _) = holder(&own, &name(session)).await.unwrap();
+    for (prefix, is_shown) in [("", false), (".session/", true)] {
+        let listed = String::from_utf8(cluster.run_kapu(&["list", prefix]).await.stdout).unwrap();
+        assert_eq!(
+            listed.lines().any(|line| line.starts_with(session)),
+            is_shown,
+            "{listed}"
+        );
+        assert_eq!(
+            listed.lines().any(|line| line.starts_with(NAMES[0])),
+            !is_shown,
+            "{listed}"
+        );
+    }
     own.force_release(session, token).await.unwrap();
     assert_eq!(client.lease_time_to_live(4, None).await.unwrap().ttl(), 0);
     assert!(matches!(
