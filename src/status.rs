@@ -7,7 +7,7 @@ use crate::hlc::Hlc;
 use crate::raft::{FollowerStatus, Membership, Role};
 use crate::types::{ClusterId, FeatureLevel, Index, NodeId, PartitionId, Term};
 
-/// What a node has found out about its files and its surroundings.
+/// The part of the status that `kapu serve` adds to that of the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Findings {
     /// A hash of the access file, the CAs and the revocation lists in use. It should be equal on all nodes.

@@ -23,8 +23,7 @@ use crate::error::CallError;
 use crate::limits::CONNECT_TIMEOUT;
 use crate::node::NodeHandle;
 use crate::security::Credentials;
-use crate::status::NodeStatus;
-use crate::status::Topic;
+use crate::status::{NodeStatus, Topic};
 use crate::types::{ClusterId, NodeId};
 
 /// The file in the new data directory with the addresses.

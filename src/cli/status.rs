@@ -66,12 +66,12 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
     Ok(if is_well { Exit::Yes } else { Exit::No })
 }
 
-/// Each node reads its own files, so an operator may have missed one.
 fn node_warnings(view: &ClusterView) -> Vec<String> {
     let (mut warnings, mut first) = (Vec::new(), None);
     for status in view.statuses() {
         let (node, findings) = (status.node_id, &status.findings);
         let (other, hash) = *first.get_or_insert((node, findings.security_hash));
+        // Each node reads its own files, so an operator may have missed one.
         if findings.security_hash != hash {
             warnings.push(format!(
                 "nodes {other} and {node} differ in their access file, ca.crt or ca.crl; give all nodes the same"
@@ -195,6 +195,7 @@ impl Page {
                 (None, None) => "up".to_owned(),
             };
             let mut version = row.version.as_deref().unwrap_or("-").to_owned();
+            // It is empty if the node has not replied.
             if !["", LogEngine::default().name()].contains(&row.log_engine.as_str()) {
                 version += &format!(" with {}", row.log_engine);
             }
