@@ -297,15 +297,10 @@ impl NodeHandle {
         Ok(mailbox)
     }
 
-    /// Whether a member refuses the data directory of this node.
-    pub(super) fn is_suspended(&self) -> bool {
-        !self.is_open() && self.0.gate.cluster() != ClusterId::default()
-    }
-
     /// A suspended node gets no messages, so it cannot lead a partition with other voters. But on an outdated disk it
     /// may be the only voter of a partition that has other voters by now.
     fn check_not_suspended(&self, partition: PartitionId) -> Result<(), NotLeader> {
-        match self.is_suspended() {
+        match self.0.is_suspended() {
             false => Ok(()),
             true => Err(NotLeader {
                 partition,
@@ -351,9 +346,18 @@ impl NodeHandle {
 }
 
 impl Inner {
+    /// Whether a member refuses the data directory of this node.
+    pub(super) fn is_suspended(&self) -> bool {
+        !self.gate.is_open() && self.gate.cluster() != ClusterId::default()
+    }
+
     /// The value in the answer of a partition. An error that names the leader gets the leader's address.
     fn open<T: Any>(&self, result: Result<Answer, PartitionError>) -> Result<T, PartitionError> {
         match result {
+            // The request may have waited since before the suspension.
+            Ok(_) if self.is_suspended() => Err(PartitionError::Unknown(
+                "another node refuses the data directory of this one",
+            )),
             Ok(answer) => answer.open().ok_or(PartitionError::WrongType),
             Err(PartitionError::NotLeader(error)) => Err(self.locate(error).into()),
             Err(error) => Err(error),

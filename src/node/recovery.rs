@@ -86,6 +86,12 @@ pub(super) async fn is_only_voter(env: &Env) -> Result<bool, StorageError> {
     Ok(alone?.contains(&true))
 }
 
+/// Whether, according to this storage, the node decides alone who belongs to the cluster.
+pub(super) fn is_only_voter_of_map(opened: &Opened, node_id: NodeId, partitions: u32) -> Result<bool, StorageError> {
+    let ending = Ending::at(opened, (node_id, partitions), PartitionId::system(partitions))?;
+    Ok(ending.members.is_alone(node_id))
+}
+
 /// The last log entry of each partition on a stopped node, to find the best of several remaining nodes: as in
 /// elections, a later term is newer, then a higher index. `None` if the node lacks the partition. Changes nothing.
 ///
@@ -307,6 +313,11 @@ struct Ending {
 impl Ending {
     /// Reads the log of `partition`.
     fn of(opened: &Opened, home: &Home, partition: PartitionId) -> Result<Self, StorageError> {
+        Self::at(opened, (home.node_id, home.partitions), partition)
+    }
+
+    /// The same for a node of a cluster with this number of partitions.
+    fn at(opened: &Opened, (node, partitions): (NodeId, u32), partition: PartitionId) -> Result<Self, StorageError> {
         let loaded = opened.state.load(partition, &mut |_, _| Ok(()))?;
         let storage::Recovered { hard_state, log } = opened.log.recover(partition)?;
         let mark = loaded.mark;
@@ -318,13 +329,13 @@ impl Ending {
         };
         let before = match mark.applied {
             Position { index, .. } if index.0 == 0 => {
-                &first_members(&opened.initial_membership, home.node_id, partition, home.partitions)
+                &first_members(&opened.initial_membership, node, partition, partitions)
             }
             _ => &mark.membership,
         };
         let newest = newest_membership(&*opened.log, partition, base.max(mark.applied), last)?;
-        let (members, node) = (newest.as_ref().unwrap_or(before), home.node_id);
-        let has_map = partition == PartitionId::system(home.partitions) && members.standing(node).is_some();
+        let members = newest.as_ref().unwrap_or(before);
+        let has_map = partition == PartitionId::system(partitions) && members.standing(node).is_some();
         Ok(Self {
             last,
             is_replaced,

@@ -21,7 +21,7 @@ use crate::node::handle::Inner;
 use crate::node::join::map_node;
 use crate::node::map::{self, OnMap};
 use crate::node::partitions::ActorStart;
-use crate::node::recovery::is_only_voter;
+use crate::node::recovery::{is_only_voter, is_only_voter_of_map};
 use crate::node::roster::NodeRoster;
 use crate::node::{Node, NodeFailure, NodeHandle, Running, StartError, checks, housekeeping, ticker};
 use crate::partition::actor::{OnFailure, OnMembers};
@@ -64,7 +64,7 @@ impl NodeBuilder {
         let (env, config) = (self.env, self.config.checked()?);
         let failure = FailureCell::new();
         let opened = open_storage(&env, &config, self.storage, &failure).await?;
-        let own = own_node(&config, &opened);
+        let own = own_node(&config, &opened)?;
         let gate = gate(&config, &opened, &failure);
         let (stop, stopped) = watch::channel(false);
         let hybrid = Arc::new(SharedHybridClock::new(Arc::clone(&env.clock)));
@@ -257,14 +257,17 @@ async fn open_storage(
 }
 
 /// What this node says of itself to its peers.
-fn own_node(config: &NodeConfig, opened: &storage::Opened) -> OwnNode {
-    OwnNode {
+fn own_node(config: &NodeConfig, opened: &storage::Opened) -> Result<OwnNode, StorageError> {
+    // On a disk from the time when it was alone, the node would lead without an election, and its log would end the
+    // nodes that have the right data.
+    let overrules = config.ignore_refusal && !is_only_voter_of_map(opened, config.node_id, config.partitions)?;
+    Ok(OwnNode {
         cluster: config.cluster.clone(),
         id: config.node_id,
         node: map_node(config, opened.storage_id, opened.incarnation),
         earlier: opened.earlier.clone(),
-        overrules: config.ignore_refusal,
-    }
+        overrules,
+    })
 }
 
 fn on_members(roster: &Arc<NodeRoster>, gate: &Gate, system: PartitionId) -> OnMembers {

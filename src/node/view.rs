@@ -220,7 +220,7 @@ impl NodeHandle {
         if self.0.gate.cluster() == ClusterId::default() {
             return Some(format!("this node belongs to no cluster yet: {}", self.waits_for()));
         }
-        if self.is_suspended() {
+        if self.0.is_suspended() {
             return Some(format!("this node serves nothing: {}", self.waits_for()));
         }
         let leaders = self.leaders();

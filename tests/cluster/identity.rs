@@ -1,12 +1,18 @@
 //! Nodes with a wrong cluster or a wrong disk: they report what to do, and healthy nodes are not affected.
 
-use kapu::types::NodeId;
+use std::time::Duration;
+
+use kapu::clock::{Clock as _, SystemClock};
+use kapu::error::CallError;
+use kapu::lock::Acquire;
+use kapu::types::{AcquisitionId, NodeId};
+use rustix::process::Signal;
 
 use crate::data_dir::copy_directory;
 use crate::harness::{Cluster, PARTITIONS, free_address};
 use crate::ledger::HELD;
-use crate::process::{kapu, run, stderr, until};
-use crate::requests::{holder, must_lock, name, owner};
+use crate::process::{stderr, until};
+use crate::requests::{Direct, holder, must_lock, name, owner, try_lock};
 
 /// Symptom: two nodes that had founded their cluster again ended, and did not start any more, although their disks
 /// were intact. Cause: a node of the previous cluster did not recognize their disks, and its refusal alone was enough.
@@ -308,10 +314,8 @@ fn replace_by_copy(cluster: &Cluster, spare: &Cluster, id: NodeId) {
     copy_directory(&spare.data_dir(id), &cluster.data_dir(id));
 }
 
-/// Symptom: a node was started on a copy from the time before other nodes had joined it. They refused it, but it was
-/// the only voter on that disk, and granted the same locks as they did.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_suspended_node_grants_nothing_also_if_it_is_the_only_voter() {
+/// A cluster of three nodes. Node 1 is stopped, and has a copy from the time before the others have joined.
+async fn with_a_copy_from_the_time_alone() -> Cluster {
     let mut cluster = Cluster::start(1).await;
     let (id, spare) = (NodeId(1), Cluster::planned(1, PARTITIONS));
     assert_eq!(cluster.terminate(id).await, Some(0));
@@ -324,21 +328,50 @@ async fn a_suspended_node_grants_nothing_also_if_it_is_the_only_voter() {
     cluster.kill(id);
     cluster.wipe(id);
     copy_directory(&spare.data_dir(id), &cluster.data_dir(id));
-    cluster.start_node(id);
-    until("the node is suspended", async || {
-        cluster.log(id).contains("is suspended").then_some(())
-    })
-    .await;
-    assert!(cluster.log(id).contains("is a copy"), "{}", cluster.log(id));
+    cluster
+}
 
-    let endpoint = cluster.endpoint(id);
-    let status = async || run(kapu().args(["status", "--endpoints", endpoint, "--output", "json"])).await;
-    until("it leads", async || {
-        String::from_utf8_lossy(&status().await.stdout)
-            .contains("\"role\":\"leader")
-            .then_some(())
-    })
-    .await;
-    let output = run(kapu().args(["try-lock", "a", "--timeout", "2s", "--endpoints", endpoint])).await;
-    assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
+async fn until_suspended(cluster: &Cluster, id: NodeId) {
+    let is_suspended = async || cluster.log(id).contains("is suspended").then_some(());
+    until("the node is suspended", is_suspended).await;
+}
+
+/// Symptom: the members refused such a copy, but its node was the only voter on that disk, and granted the same locks
+/// as they did.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_suspended_node_grants_nothing_also_if_it_is_the_only_voter() {
+    let (mut cluster, id) = (with_a_copy_from_the_time_alone().await, NodeId(1));
+    let signal_members = |cluster: &Cluster, signal| [2, 3].map(|member| cluster.signal(NodeId(member), signal));
+    signal_members(&cluster, Signal::STOP);
+    cluster.start_node(id);
+    let (node, lease) = (Direct::new(cluster.endpoint(id)), Duration::from_secs(6));
+    let lock = |resource, by, ttl| try_lock(&name(resource), &owner(by), ttl);
+    let lease_end = until("the node grants a lock", async || {
+        let sent = SystemClock.now();
+        node.ask(lock("a", "first", lease), HELD)
+            .await
+            .ok()
+            .map(|_| sent + lease)
+    });
+    let lease_end = lease_end.await;
+    let waiter = Acquire::new(name("a"), owner("second"), 60_000, AcquisitionId(1)).waiting();
+    let (waited, suspended_at) = tokio::join!(node.ask(waiter.into(), HELD), async {
+        signal_members(&cluster, Signal::CONT);
+        until_suspended(&cluster, id).await;
+        SystemClock.now()
+    });
+    // On a slow machine, the waiter may get its turn before the suspension.
+    assert!(waited.is_err() || suspended_at >= lease_end, "{waited:?}");
+    let refused = node.ask(lock("b", "third", lease), HELD).await;
+    assert!(refused.as_ref().is_err_and(CallError::is_definite), "{refused:?}");
+}
+
+/// Symptom: the members accepted such a copy, found that their logs differed from that of its node, and ended.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_voter_cannot_overrule_the_members() {
+    let (mut cluster, id) = (with_a_copy_from_the_time_alone().await, NodeId(1));
+    cluster.start_node_with(id, &["--ignore-refusal"]);
+    until_suspended(&cluster, id).await;
+    cluster.check_running();
+    must_lock(&cluster.client().await, &name("still"), &owner("served"), HELD).await;
 }
