@@ -340,7 +340,9 @@ fn start_log(env: &Env, log: &NamedDatabase, identity: &Identity, options: &Opti
         let at_last_start = meta.lives()?.last().map_or(0, |life| life.commits);
         let mut last_run = LastRun::open(log, &transaction)?;
         check_commits(&*blobs, at_last_start.max(last_run.last_blob()?))?;
-        check_original(env, engine, &mut last_run, options)?;
+        let file = env.disk.directory().map(|directory| directory.join(engine.file()));
+        last_run.start(file.and_then(|file| created_us(&file)), last_blob)?;
+        check_original(env, &mut last_run, options)?;
         let incarnation = meta.count_start(env.rng("incarnation").random(), last_blob)?;
         blobs.start(incarnation.starts())?;
         Start {
@@ -399,14 +401,7 @@ fn check_commits(blobs: &dyn Blobs, recorded: u64) -> Result<(), StorageError> {
 }
 
 /// Checks that the directory is no copy that may lack the last commits.
-fn check_original(
-    env: &Env,
-    engine: LogEngine,
-    last_run: &mut LastRun<'_>,
-    options: &Options,
-) -> Result<(), StorageError> {
-    let file = env.disk.directory().map(|directory| directory.join(engine.file()));
-    last_run.start(file.and_then(|file| created_us(&file)))?;
+fn check_original(env: &Env, last_run: &mut LastRun<'_>, options: &Options) -> Result<(), StorageError> {
     let is_copy = last_run.is_copy()?;
     if is_copy && (options.accept_copy || options.ignore_refusal) {
         if options.ignore_refusal && !options.is_recovery {

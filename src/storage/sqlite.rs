@@ -63,13 +63,10 @@ impl SqliteBlobs {
         };
         let path = directory.join(name);
         let log = read_log(disk)?;
-        // SQLite would create an empty database, and delete its log.
-        if !log.is_empty()
-            && path
-                .metadata()
-                .is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
-        {
-            let reason = format!("it is missing, but {SQLITE_WAL_FILE} was written before");
+        // SQLite would create a new database, and delete the log.
+        let is_missing = |error: std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
+        if !log.is_empty() && path.metadata().map_or_else(is_missing, |file| file.len() == 0) {
+            let reason = format!("it is missing or empty, but {SQLITE_WAL_FILE} was written before");
             return Err(StorageError::Corrupt { file, reason });
         }
         let opened = connect(&path).and_then(|writer| {

@@ -387,6 +387,25 @@ async fn a_missing_file_of_sqlite_is_called_missing_and_can_be_put_back() {
     );
     std::fs::rename(&file, &elsewhere).unwrap();
     single.refuses_with(78, &[], &["blobs.sqlite", "it is missing"]).await;
+    File::create(&file).unwrap();
+    single.refuses_with(78, &[], &["blobs.sqlite", "or empty"]).await;
     std::fs::rename(&elsewhere, &file).unwrap();
     single.starts().await;
+}
+
+/// Symptom: only a start that failed had the warning, and the next one repeated tokens without it.
+#[tokio::test]
+async fn a_copy_that_was_made_after_a_clean_stop_has_a_warning_until_it_is_used() {
+    let copy = Single::used().await.copy();
+    if !copy.can_recognize_copies() {
+        return;
+    }
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = taken.local_addr().unwrap().to_string();
+    let warns = async || stderr(&run(&mut copy.command(&["--peer-listen", &address])).await).contains("is a copy");
+    assert!(warns().await && warns().await);
+    let mut node = copy.start().await;
+    copy.token("a").await;
+    node.kill();
+    assert!(!warns().await);
 }

@@ -13,6 +13,8 @@ const LAST_RUN: TableDefinition<&str, u64> = TableDefinition::new("last_run");
 const LAST_BLOB: &str = "last_blob";
 /// When the file of the blobs was created, in microseconds. A copy has a later time.
 const FILE_CREATED: &str = "file_created";
+/// The number of the last blob in a copy that was made after a clean stop.
+const LAST_BLOB_OF_COPY: &str = "last_blob_of_copy";
 /// Exists from a start until a clean stop.
 const IS_RUNNING: &str = "is_running";
 /// The directory is a copy of one that was not stopped cleanly, and it was not accepted yet.
@@ -37,7 +39,7 @@ impl<'t> LastRun<'t> {
     }
 
     /// Records a start. `created` is the time at which the file of the blobs was created, if the file system knows it.
-    pub fn start(&mut self, created: Option<u64>) -> Result<(), StorageError> {
+    pub fn start(&mut self, created: Option<u64>, last_blob: u64) -> Result<(), StorageError> {
         let is_other_file = self
             .get(FILE_CREATED)?
             .zip(created)
@@ -45,6 +47,10 @@ impl<'t> LastRun<'t> {
         if is_other_file && self.get(IS_RUNNING)?.is_some() {
             self.set(IS_COPY, Some(1))?;
         } else if is_other_file {
+            self.set(LAST_BLOB_OF_COPY, Some(last_blob))?;
+        }
+        // A start that fails, or an inspection, writes no blob. The next start then warns again.
+        if self.get(LAST_BLOB_OF_COPY)? == Some(last_blob) {
             tracing::warn!(
                 "this data directory is a copy that was made after a clean stop. It is outdated if the node has run since then. A single node then \
                  repeats fencing tokens: stop it, and run `kapu recover`"
