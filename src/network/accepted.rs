@@ -29,6 +29,8 @@ struct Accepted {
     by_peer: u64,
     /// Whether this node is connected to the peer for some time, but has received no frame that confirms its own.
     is_unconfirmed: bool,
+    /// Whether this node refuses the disk of the peer. That explains why it gets no confirmations.
+    is_refused: bool,
 }
 
 impl AcceptedFrames {
@@ -47,6 +49,7 @@ impl AcceptedFrames {
     /// accepted.
     pub fn note(&self, header: &FrameHeader, incarnation: Incarnation) {
         self.change(header.from, |known| {
+            known.is_refused = false;
             known.from_peer = FrameId {
                 incarnation: header.node.incarnation,
                 sequence: header.sequence,
@@ -57,9 +60,15 @@ impl AcceptedFrames {
         });
     }
 
+    /// Records that this node has refused the disk of a peer.
+    pub fn note_refused(&self, peer: NodeId) {
+        self.change(peer, |known| (known.is_refused, known.is_unconfirmed) = (true, false));
+    }
+
     /// Records whether a peer confirms the frames that are sent to it. Returns whether this has changed.
     pub fn set_unconfirmed(&self, peer: NodeId, is_unconfirmed: bool) -> bool {
         self.change(peer, |known| {
+            let is_unconfirmed = is_unconfirmed && !known.is_refused;
             std::mem::replace(&mut known.is_unconfirmed, is_unconfirmed) != is_unconfirmed
         })
     }
@@ -105,4 +114,19 @@ pub fn describe_unconfirmed(peers: &[NodeId], address: &str) -> String {
          in --peers or --peer-advertise, and restart this node",
         list_nodes(peers)
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Symptom: healthy nodes told the operator to correct their addresses while they refused the disk of a peer.
+    #[test]
+    fn a_peer_that_is_refused_does_not_count_as_unconfirmed() {
+        let (frames, refused, silent) = (AcceptedFrames::default(), NodeId(1), NodeId(2));
+        assert!(frames.set_unconfirmed(refused, true) && frames.set_unconfirmed(silent, true));
+        frames.note_refused(refused);
+        assert!(!frames.set_unconfirmed(refused, true));
+        assert_eq!(frames.unconfirmed(), [silent]);
+    }
 }

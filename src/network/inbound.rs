@@ -160,7 +160,11 @@ impl Inbound {
             if is_foreign && reason != RefusalReason::OtherName {
                 self.gate.note_caller(&frame.header, self.roster.is_alone());
             }
-            self.refusal(peer, reason)
+            let refusal = self.refusal(peer, reason);
+            if refusal.is_about_disk() {
+                self.gate.frames().note_refused(peer);
+            }
+            refusal
         })?;
         self.gate.frames().note(&frame.header, self.own.node.incarnation);
         if is_first {
