@@ -135,6 +135,7 @@ def test_a_lock_stays_held_when_its_leader_is_killed(locker, cluster, name, part
         ({"owner": "me!"}, "base64"),
         ({"expiresMs": -1}, "expiresMs is -1"),
         ({"durability": 7}, "is 7"),
+        ({"Durability": 1, "durability": 0}, "twice"),
         ({"durability": "Persistent"}, "Persistent"),
     ],
 )

@@ -21,7 +21,7 @@ fn check_count<T>(items: Vec<T>) -> Result<Vec<T>, Status> {
     match items.len() {
         ..=ETCD_LIST_ITEMS_MAX => Ok(items),
         _ => Err(Status::resource_exhausted(format!(
-            "the list has more than {ETCD_LIST_ITEMS_MAX} items; use `kapu list`"
+            "the list has more than {ETCD_LIST_ITEMS_MAX} items; use `kapu list` for locks, and `kapu list .session/` for leases"
         ))),
     }
 }

@@ -28,10 +28,13 @@ struct Body {
 impl Body {
     /// The case of a name does not matter. Otherwise a call with `Durability` would take the ephemeral lock.
     fn parse(fields: Fields) -> Result<Self, Failure> {
-        let fields = fields
-            .into_iter()
-            .map(|(name, value)| (name.to_ascii_lowercase(), value));
-        serde_json::from_value(Value::Object(fields.collect())).map_err(Failure::invalid)
+        let mut lower = Fields::new();
+        for (name, value) in fields {
+            if lower.insert(name.to_ascii_lowercase(), value).is_some() {
+                return Err(Failure::invalid(format_args!("the body has the field {name} twice")));
+            }
+        }
+        serde_json::from_value(Value::Object(lower)).map_err(Failure::invalid)
     }
 }
 
