@@ -301,26 +301,23 @@ impl Single {
         copy_directory(&self.data(), &copy.data());
         copy
     }
+}
 
-    /// Whether the file system records when a file was created. Without that, a node cannot recognize a copy.
-    fn can_recognize_copies(&self) -> bool {
-        let can = self
-            .directory
-            .path()
-            .metadata()
-            .is_ok_and(|file| file.created().is_ok());
-        if !can {
-            eprintln!("SKIPPED: this file system has no creation times");
-        }
-        can
+/// Whether the file system of the tests records when a file was created. Without that, a node cannot recognize a copy.
+pub fn can_recognize_copies() -> bool {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let can = directory.path().metadata().is_ok_and(|file| file.created().is_ok());
+    if !can {
+        eprintln!("SKIPPED: this file system has no creation times");
     }
+    can
 }
 
 /// Symptom: a single node repeated its tokens after `mv` had copied its directory to another file system while it ran.
 #[tokio::test]
 async fn a_copy_of_a_running_single_node_is_refused_until_it_is_recovered() {
     let original = Single::new();
-    if !original.can_recognize_copies() {
+    if !can_recognize_copies() {
         return;
     }
     let mut node = original.start().await;
@@ -352,7 +349,7 @@ async fn a_copy_of_a_running_single_node_is_refused_until_it_is_recovered() {
 #[tokio::test]
 async fn a_copy_is_accepted_after_a_clean_stop_and_on_request_after_a_crash() {
     let single = Single::used().await.copy();
-    if !single.can_recognize_copies() {
+    if !can_recognize_copies() {
         return;
     }
     // After a crash, the directory itself is accepted, also with another name.
@@ -397,7 +394,7 @@ async fn a_missing_file_of_sqlite_is_called_missing_and_can_be_put_back() {
 #[tokio::test]
 async fn a_copy_that_was_made_after_a_clean_stop_has_a_warning_until_it_is_used() {
     let copy = Single::used().await.copy();
-    if !copy.can_recognize_copies() {
+    if !can_recognize_copies() {
         return;
     }
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -8,7 +8,7 @@ use kapu::lock::Acquire;
 use kapu::types::{AcquisitionId, NodeId};
 use rustix::process::Signal;
 
-use crate::data_dir::copy_directory;
+use crate::data_dir::{can_recognize_copies, copy_directory};
 use crate::harness::{Cluster, PARTITIONS, free_address};
 use crate::ledger::HELD;
 use crate::process::{stderr, until};
@@ -283,6 +283,9 @@ async fn a_node_is_removed_from_the_cluster_that_is_meant_although_an_endpoint_i
 /// A single node refuses such a copy. Here the other nodes can check that it is complete.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_starts_on_a_copy_that_was_made_after_its_crash() {
+    if !can_recognize_copies() {
+        return;
+    }
     let mut cluster = Cluster::start(3).await;
     let (id, spare) = (NodeId(2), Cluster::planned(3, PARTITIONS));
     cluster.kill(id);
@@ -296,6 +299,9 @@ async fn a_member_starts_on_a_copy_that_was_made_after_its_crash() {
 /// Symptom: a node repeated its tokens on an outdated copy. It relied on another node that had no vote.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_voter_refuses_a_copy_also_if_it_knows_other_nodes() {
+    if !can_recognize_copies() {
+        return;
+    }
     let mut cluster = Cluster::start_with_flags(1, &["--replication", "1"]).await;
     let (id, spare) = (NodeId(1), Cluster::planned(1, PARTITIONS));
     cluster.add(2, id);
