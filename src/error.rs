@@ -28,6 +28,16 @@ pub struct NotLeader {
 }
 
 impl NotLeader {
+    /// The error for a partition whose leader is not known.
+    #[must_use]
+    pub const fn without_leader(partition: PartitionId, partitions: u32) -> Self {
+        Self {
+            partition,
+            partitions,
+            leader: None,
+        }
+    }
+
     fn describe(&self) -> String {
         let name = match self.partition {
             PartitionId(number) if number > 0 && number == self.partitions => "the system partition".to_owned(),

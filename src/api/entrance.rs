@@ -196,11 +196,7 @@ impl Entrance {
     /// join another cluster before the request is executed.
     pub fn require_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {
         if self.port.backend.cluster().is_none() {
-            return Err(RequestError::NotLeader(NotLeader {
-                partition: PartitionId::default(),
-                partitions: self.port.partitions,
-                leader: None,
-            }));
+            return Err(NotLeader::without_leader(PartitionId::default(), self.port.partitions).into());
         }
         self.port.backend.check_cluster(cluster)
     }

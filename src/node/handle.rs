@@ -302,11 +302,7 @@ impl NodeHandle {
     fn check_not_suspended(&self, partition: PartitionId) -> Result<(), NotLeader> {
         match self.0.is_suspended() {
             false => Ok(()),
-            true => Err(NotLeader {
-                partition,
-                partitions: self.partitions(),
-                leader: None,
-            }),
+            true => Err(NotLeader::without_leader(partition, self.partitions())),
         }
     }
 

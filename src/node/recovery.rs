@@ -17,6 +17,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::clock::millis;
+use crate::config::NodeConfig;
 use crate::env::Env;
 use crate::hlc::Hlc;
 use crate::limits;
@@ -24,7 +25,7 @@ use crate::machine::{NewMachine, Outbox, Recovery, StateMachine, Ticket};
 use crate::map::{ClusterMap, MapCommand};
 use crate::node::partitions::first_members;
 use crate::raft::{Entry, HardState, Membership, Persist, Position, is_membership};
-use crate::storage::{self, FailureHandler, Home, LogStore, LogWrite, Opened, StateMark, StorageError};
+use crate::storage::{self, FailureHandler, Home, LogStore, LogWrite, Opened, Purpose, StateMark, StorageError};
 use crate::types::{ClusterId, NodeId, PartitionId, PersistId};
 use crate::wire::placement::decode_row;
 use crate::wire::{decode_batch, decode_map_command, encode_batch, encode_map_command};
@@ -67,7 +68,7 @@ pub fn stored_home(env: &Env) -> Result<Home, RecoverError> {
 /// As [`stored_home`].
 pub async fn other_members(env: &Env) -> Result<BTreeMap<NodeId, String>, RecoverError> {
     let home = stored_home(env)?;
-    let opened = open(env, &home, false, Arc::new(|_| ()))?;
+    let opened = inspect(env, &home)?;
     let map = newest_map(&opened, PartitionId::system(home.partitions));
     close(opened).await;
     let others = map?.nodes.into_iter().filter(|(node, _)| *node != home.node_id);
@@ -79,7 +80,7 @@ pub(super) async fn is_only_voter(env: &Env) -> Result<bool, StorageError> {
     let (_, Some(home)) = storage::prepare(env)? else {
         return Ok(false);
     };
-    let opened = open(env, &home, false, Arc::new(|_| ()))?;
+    let opened = inspect(env, &home)?;
     let is_alone = |partition| Ok(Ending::of(&opened, &home, partition)?.members.is_alone(home.node_id));
     let alone: Result<Vec<bool>, StorageError> = PartitionId::all(home.partitions).map(is_alone).collect();
     close(opened).await;
@@ -87,9 +88,15 @@ pub(super) async fn is_only_voter(env: &Env) -> Result<bool, StorageError> {
 }
 
 /// Whether, according to this storage, the node decides alone who belongs to the cluster.
-pub(super) fn is_only_voter_of_map(opened: &Opened, node_id: NodeId, partitions: u32) -> Result<bool, StorageError> {
-    let ending = Ending::at(opened, (node_id, partitions), PartitionId::system(partitions))?;
-    Ok(ending.members.is_alone(node_id))
+pub(super) fn is_only_voter_of_map(opened: &Opened, config: &NodeConfig) -> Result<bool, StorageError> {
+    let home = Home {
+        cluster_id: opened.origin.cluster().unwrap_or_default(),
+        cluster: config.cluster.clone(),
+        node_id: config.node_id,
+        partitions: config.partitions,
+    };
+    let ending = Ending::of(opened, &home, PartitionId::system(home.partitions))?;
+    Ok(ending.members.is_alone(home.node_id))
 }
 
 /// The last log entry of each partition on a stopped node, to find the best of several remaining nodes: as in
@@ -99,7 +106,7 @@ pub(super) fn is_only_voter_of_map(opened: &Opened, node_id: NodeId, partitions:
 /// As [`stored_home`].
 pub async fn last_entries(env: &Env) -> Result<Vec<(PartitionId, Option<Position>)>, RecoverError> {
     let home = stored_home(env)?;
-    let opened = open(env, &home, false, Arc::new(|_| ()))?;
+    let opened = inspect(env, &home)?;
     let last = |partition| {
         let Ending { last, is_complete, .. } = Ending::of(&opened, &home, partition)?;
         Ok((partition, is_complete.then_some(last)))
@@ -151,7 +158,12 @@ pub(super) async fn rewrite<E: From<StorageError>>(
 ) -> Result<(), E> {
     let failure = Arc::new(OnceLock::new());
     let seen = Arc::clone(&failure);
-    let opened = open(env, home, true, Arc::new(move |error| drop(seen.set(error))))?;
+    let opened = open(
+        env,
+        home,
+        Purpose::Recover,
+        Arc::new(move |error| drop(seen.set(error))),
+    )?;
     let result = change(&opened).await;
     close(opened).await;
     // The first storage error is more useful than the error of the write that was not completed.
@@ -160,7 +172,7 @@ pub(super) async fn rewrite<E: From<StorageError>>(
 
 /// Checks that the node can continue each partition, before anything is changed.
 async fn check_voter(env: &Env, home: &Home, machines: &NewMachine) -> Result<(), RecoverError> {
-    let opened = open(env, home, false, Arc::new(|_| ()))?;
+    let opened = inspect(env, home)?;
     let result = check_partitions(&opened, home, machines);
     close(opened).await;
     result
@@ -220,9 +232,12 @@ fn newest_state(
     Ok(machine)
 }
 
-/// Opens the data directory while no node runs on it. `for_good` also deletes refusals of other nodes that are stored
-/// there, and accepts a copy.
-fn open(env: &Env, home: &Home, for_good: bool, on_failure: FailureHandler) -> Result<Opened, StorageError> {
+fn inspect(env: &Env, home: &Home) -> Result<Opened, StorageError> {
+    open(env, home, Purpose::Inspect, Arc::new(|_| ()))
+}
+
+/// Opens the data directory while no node runs on it.
+fn open(env: &Env, home: &Home, purpose: Purpose, on_failure: FailureHandler) -> Result<Opened, StorageError> {
     let identity = storage::Identity {
         cluster: home.cluster.clone(),
         node_id: home.node_id,
@@ -230,8 +245,7 @@ fn open(env: &Env, home: &Home, for_good: bool, on_failure: FailureHandler) -> R
         membership: Membership::default(),
     };
     let options = storage::Options {
-        is_recovery: true,
-        ignore_refusal: for_good,
+        purpose,
         ..storage::Options::default()
     };
     storage::open_with(env, &identity, on_failure, options)
@@ -313,11 +327,7 @@ struct Ending {
 impl Ending {
     /// Reads the log of `partition`.
     fn of(opened: &Opened, home: &Home, partition: PartitionId) -> Result<Self, StorageError> {
-        Self::at(opened, (home.node_id, home.partitions), partition)
-    }
-
-    /// The same for a node of a cluster with this number of partitions.
-    fn at(opened: &Opened, (node, partitions): (NodeId, u32), partition: PartitionId) -> Result<Self, StorageError> {
+        let (node, partitions) = (home.node_id, home.partitions);
         let loaded = opened.state.load(partition, &mut |_, _| Ok(()))?;
         let storage::Recovered { hard_state, log } = opened.log.recover(partition)?;
         let mark = loaded.mark;

@@ -28,7 +28,7 @@ use crate::partition::actor::{OnFailure, OnMembers};
 use crate::partition::snapshots::SnapshotShared;
 use crate::partition::{Failure, Shared};
 use crate::raft::Membership;
-use crate::storage::{self, Fact, FailureHandler, Origin, PeerLife, Remember, StorageError};
+use crate::storage::{self, Fact, FailureHandler, Origin, PeerLife, Purpose, Remember, StorageError};
 use crate::types::{FeatureLevel, NodeId, PartitionId};
 
 /// How long a node that founds its cluster alone waits for members that know it. They try to connect about every two
@@ -235,7 +235,10 @@ async fn open_storage(
     let options = storage::Options {
         log_engine: config.log_engine,
         log_blobs_max: config.log_blobs_max,
-        ignore_refusal: config.ignore_refusal,
+        purpose: match config.ignore_refusal {
+            true => Purpose::RunDespiteRefusal,
+            false => Purpose::Run,
+        },
         ..storage::Options::default()
     };
     let open = |options| storage::open_with(env, &identity, Arc::clone(&on_failure), options);
@@ -248,7 +251,7 @@ async fn open_storage(
                  where N is greater than every token that was granted"
             );
             open(storage::Options {
-                accept_copy: true,
+                purpose: Purpose::RunOnCopy,
                 ..options
             })
         }
@@ -260,7 +263,7 @@ async fn open_storage(
 fn own_node(config: &NodeConfig, opened: &storage::Opened) -> Result<OwnNode, StorageError> {
     // On a disk from the time when it was alone, the node would lead without an election, and its log would end the
     // nodes that have the right data.
-    let overrules = config.ignore_refusal && !is_only_voter_of_map(opened, config.node_id, config.partitions)?;
+    let overrules = config.ignore_refusal && !is_only_voter_of_map(opened, config)?;
     Ok(OwnNode {
         cluster: config.cluster.clone(),
         id: config.node_id,

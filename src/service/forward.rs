@@ -233,11 +233,7 @@ impl Forwarder {
     }
 
     fn no_leader(&self, partition: PartitionId) -> RequestError {
-        RequestError::NotLeader(NotLeader {
-            partition,
-            partitions: self.node().partitions(),
-            leader: None,
-        })
+        NotLeader::without_leader(partition, self.node().partitions()).into()
     }
 
     fn node(&self) -> &NodeHandle {

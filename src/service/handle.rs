@@ -74,12 +74,7 @@ impl LockHandle {
                 if partition >= PartitionId::system(partitions) =>
             {
                 // Perhaps this node belongs to no cluster yet, and does not know the number.
-                let leader = None;
-                reply(Err(RequestError::NotLeader(NotLeader {
-                    partition,
-                    partitions,
-                    leader,
-                })));
+                reply(Err(NotLeader::without_leader(partition, partitions).into()));
             }
             Request::Query(query) => {
                 let partition = query.partition(partitions);

@@ -76,13 +76,24 @@ pub struct Options {
     pub log_blob_bytes_max: usize,
     /// The maximum number of obsolete rows that one transaction removes.
     pub leftover_rows_max: usize,
-    /// Delete a stored refusal of the directory, and accept it also if it is a copy.
-    pub ignore_refusal: bool,
-    /// Accept a copy of a directory whose node had not stopped cleanly.
-    pub accept_copy: bool,
-    /// Whether the directory is opened to inspect or recover it, and not to run a node. A refused directory or a copy
-    /// can then be opened, and stays what it is.
-    pub is_recovery: bool,
+    /// Why the directory is opened.
+    pub purpose: Purpose,
+}
+
+/// Why a data directory is opened. This decides about a directory that the peers have refused, and about a *copy*: one
+/// that was copied while its node ran, or after it had crashed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// To run a node. Both are errors.
+    Run,
+    /// The same, but a copy counts as the original from now on.
+    RunOnCopy,
+    /// The same, and a stored refusal is deleted: `--ignore-refusal`.
+    RunDespiteRefusal,
+    /// To read it. Both stay what they are.
+    Inspect,
+    /// To prepare it for a new cluster. Both count as good from now on.
+    Recover,
 }
 
 impl Default for Options {
@@ -94,9 +105,7 @@ impl Default for Options {
             log_blobs_max: limits::LOG_BLOBS_MAX,
             log_blob_bytes_max: limits::LOG_BLOB_BYTES_MAX,
             leftover_rows_max: limits::LEFTOVER_ROWS_MAX,
-            ignore_refusal: false,
-            accept_copy: false,
-            is_recovery: false,
+            purpose: Purpose::Run,
         }
     }
 }
@@ -313,16 +322,16 @@ fn start_log(env: &Env, log: &NamedDatabase, identity: &Identity, options: &Opti
     let start = {
         let mut meta = Meta::open(log, &transaction)?;
         let storage_id = meta.check_format()?;
-        if !options.is_recovery && meta.recovering()?.is_some() {
+        if !matches!(options.purpose, Purpose::Inspect | Purpose::Recover) && meta.recovering()?.is_some() {
             return Err(
                 log.mismatch("has an unfinished recovery; run `kapu recover` on this data directory again. If `kapu restore` has created it, empty it and repeat that command".to_owned())
             );
         }
-        if options.ignore_refusal {
+        if matches!(options.purpose, Purpose::RunDespiteRefusal | Purpose::Recover) {
             meta.set_refusal(None)?;
             meta.set_doubts(&BTreeSet::new())?;
         }
-        if let Some(reason) = meta.refusal()?.filter(|_| !options.is_recovery) {
+        if let Some(reason) = meta.refusal()?.filter(|_| options.purpose != Purpose::Inspect) {
             let file = log.file().to_owned();
             return Err(StorageError::Refused { file, reason });
         }
@@ -342,7 +351,7 @@ fn start_log(env: &Env, log: &NamedDatabase, identity: &Identity, options: &Opti
         check_commits(&*blobs, at_last_start.max(last_run.last_blob()?))?;
         let file = env.disk.directory().map(|directory| directory.join(engine.file()));
         last_run.start(file.and_then(|file| created_us(&file)), last_blob)?;
-        check_original(env, &mut last_run, options)?;
+        check_original(env, &mut last_run, options.purpose)?;
         let incarnation = meta.count_start(env.rng("incarnation").random(), last_blob)?;
         blobs.start(incarnation.starts())?;
         Start {
@@ -401,20 +410,23 @@ fn check_commits(blobs: &dyn Blobs, recorded: u64) -> Result<(), StorageError> {
 }
 
 /// Checks that the directory is no copy that may lack the last commits.
-fn check_original(env: &Env, last_run: &mut LastRun<'_>, options: &Options) -> Result<(), StorageError> {
-    let is_copy = last_run.is_copy()?;
-    if is_copy && (options.accept_copy || options.ignore_refusal) {
-        if options.ignore_refusal && !options.is_recovery {
+fn check_original(env: &Env, last_run: &mut LastRun<'_>, purpose: Purpose) -> Result<(), StorageError> {
+    if !last_run.is_copy()? {
+        return Ok(());
+    }
+    match purpose {
+        Purpose::Run => Err(StorageError::Copied {
+            directory: env.disk.location(),
+        }),
+        Purpose::Inspect => Ok(()),
+        Purpose::RunOnCopy | Purpose::Recover => last_run.accept_copy(),
+        Purpose::RunDespiteRefusal => {
             tracing::warn!(
                 "this data directory is a copy that may lack the latest locks; it is used because of --ignore-refusal"
             );
+            last_run.accept_copy()
         }
-        last_run.accept_copy()?;
-    } else if is_copy && !options.is_recovery {
-        let directory = env.disk.location();
-        return Err(StorageError::Copied { directory });
     }
-    Ok(())
 }
 
 fn check_state(

@@ -116,6 +116,33 @@ impl Single {
         node.signal(Signal::TERM);
         assert_eq!(node.exit().await.code(), Some(0));
     }
+
+    /// Takes a lock, and returns its token.
+    async fn token(&self, name: &str) -> u64 {
+        let arguments = [
+            "try-lock",
+            name,
+            "--owner=me",
+            "--output=token",
+            "--endpoints",
+            &self.listen,
+        ];
+        let token = async || {
+            String::from_utf8(run(kapu().args(arguments)).await.stdout)
+                .ok()?
+                .trim()
+                .parse()
+                .ok()
+        };
+        until("a lock is granted", token).await
+    }
+
+    /// Another node on a copy of the data directory.
+    fn copy(&self) -> Self {
+        let copy = Self::new();
+        copy_directory(&self.data(), &copy.data());
+        copy
+    }
 }
 
 /// Symptom: a node with an empty data directory and the `KAPU_CLUSTER` of a client founded a cluster whose name was the
@@ -271,35 +298,6 @@ pub fn copy_directory(from: &Path, to: &Path) {
     for file in std::fs::read_dir(from).expect("a data directory") {
         let file = file.expect("a file");
         std::fs::copy(file.path(), to.join(file.file_name())).expect("room for a copy");
-    }
-}
-
-impl Single {
-    /// Takes a lock, and returns its token.
-    async fn token(&self, name: &str) -> u64 {
-        let arguments = [
-            "try-lock",
-            name,
-            "--owner=me",
-            "--output=token",
-            "--endpoints",
-            &self.listen,
-        ];
-        let token = async || {
-            String::from_utf8(run(kapu().args(arguments)).await.stdout)
-                .ok()?
-                .trim()
-                .parse()
-                .ok()
-        };
-        until("a lock is granted", token).await
-    }
-
-    /// Another node on a copy of the data directory.
-    fn copy(&self) -> Self {
-        let copy = Self::new();
-        copy_directory(&self.data(), &copy.data());
-        copy
     }
 }
 

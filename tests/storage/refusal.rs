@@ -128,7 +128,7 @@ fn a_disk_that_peers_refused_is_refused_at_the_next_start() {
         );
     }
     let options = Options {
-        ignore_refusal: true,
+        purpose: storage::Purpose::RunDespiteRefusal,
         ..Options::default()
     };
     let env = env_with_threads(FileDisk::new(directory.path()));

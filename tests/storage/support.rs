@@ -77,9 +77,7 @@ pub fn small_options() -> Options {
         log_blobs_max: 6,
         log_blob_bytes_max: 1 << 20,
         leftover_rows_max: 5,
-        ignore_refusal: false,
-        accept_copy: false,
-        is_recovery: false,
+        ..Options::default()
     }
 }
 
