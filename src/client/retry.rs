@@ -256,9 +256,13 @@ impl Retry {
 
     /// The error of the whole operation.
     pub fn into_error(self, endpoints: &str) -> ClientError {
-        let text = |error: Option<CallError>| error.map_or_else(|| "no attempt was made".to_owned(), |e| e.to_string());
-        if self.doubt.is_some() {
-            return ClientError::Unknown { last: text(self.doubt) };
+        if let Some(doubt) = self.doubt {
+            let last = match doubt {
+                // Its text would repeat that of the new error.
+                CallError::Request(RequestError::Unknown(reason)) => reason.to_owned(),
+                other => other.to_string(),
+            };
+            return ClientError::Unknown { last };
         }
         let is_busy = match self.last {
             Some(CallError::Request(RequestError::InvalidInput(invalid))) => return ClientError::InvalidInput(invalid),
@@ -275,16 +279,15 @@ impl Retry {
                 reason,
             };
         }
+        let (timeout, last) = (self.timeout, self.last);
+        let last = last.map_or_else(|| "no attempt was made".to_owned(), |error| error.to_string());
         if is_busy {
-            return ClientError::Overloaded {
-                timeout: self.timeout,
-                last: text(self.last),
-            };
+            return ClientError::Overloaded { timeout, last };
         }
         ClientError::Unreachable {
             endpoints: endpoints.to_owned(),
-            timeout: self.timeout,
-            last: text(self.last),
+            timeout,
+            last,
         }
     }
 }

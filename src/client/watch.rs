@@ -310,19 +310,25 @@ impl Watch {
 
     /// Prepares the next request for a partition. It is sent when the program waits for an event, after `pause`.
     fn ask(&self, partition: PartitionId, pause: Duration) {
+        let (client, prefix, after) = (self.client.clone(), self.prefix.clone(), self.after[&partition]);
         let request = Request::Watch(lock::WatchRequest {
             partition,
-            prefix: self.prefix.clone(),
-            after: self.after[&partition],
+            prefix,
+            after,
         });
-        let client = self.client.clone();
         let answer = async move {
             if !pause.is_zero() {
                 client.env().clock.sleep(pause).await;
             }
-            let answer = client
-                .perform_waiting(&request, timeout_for_wait(WAIT), Duration::MAX)
-                .await;
+            let answer = match after {
+                // The leader replies at once, so the timeout of the client applies.
+                None => client.perform(&request, client.timeout()).await,
+                Some(_) => {
+                    client
+                        .perform_waiting(&request, timeout_for_wait(WAIT), Duration::MAX)
+                        .await
+                }
+            };
             (partition, answer)
         };
         self.requests.push(Box::pin(answer));

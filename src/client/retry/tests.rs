@@ -104,18 +104,14 @@ fn if_no_node_answers_only_the_reasons_are_listed() {
 
 #[test]
 fn one_indefinite_attempt_makes_the_end_unknown_whatever_follows() {
-    for indefinite in [lost(), CallError::Request(RequestError::Unknown("deposed"))] {
+    let deposed = CallError::Request(RequestError::Unknown("deposed"));
+    for (indefinite, last) in [(lost(), lost().to_string()), (deposed, "deposed".to_owned())] {
         let mut retry = retry(&command());
-        fail(&mut retry, indefinite.clone());
+        fail(&mut retry, indefinite);
         fail(&mut retry, not_leader());
         fail(&mut retry, unreachable());
         assert!(retry.in_doubt());
-        assert_eq!(
-            retry.into_error("a:1"),
-            ClientError::Unknown {
-                last: indefinite.to_string()
-            }
-        );
+        assert_eq!(retry.into_error("a:1"), ClientError::Unknown { last });
     }
 }
 
