@@ -10,7 +10,7 @@ use crate::node::NodeHandle;
 use crate::node::handle::Inner;
 use crate::status::{Findings, NodeInfo, NodeStatus, PartitionStatus};
 use crate::storage::PeerLife;
-use crate::types::{ClusterId, NodeId, PartitionId};
+use crate::types::{ClusterId, NodeId, PartitionId, list_nodes};
 
 impl NodeHandle {
     /// The settings of this node.
@@ -227,7 +227,14 @@ impl NodeHandle {
         let knows_none = leaders.iter().all(Option::is_none);
         let mut all = leaders.iter().zip(&self.0.partitions);
         let partition = all.position(|(leader, view)| leader.is_none() && (knows_none || view.status().has_state()))?;
-        Some(format!("this node knows no leader of partition {partition}"))
+        let reason = format!("this node knows no leader of partition {partition}");
+        let map = self.map();
+        let others = map.nodes.keys().filter(|node| **node != self.id());
+        let silent = Vec::from_iter(others.filter(|node| !self.0.directory.hears(**node)));
+        Some(match silent.is_empty() {
+            true => reason,
+            false => format!("{reason}, and gets no heartbeats from node {}", list_nodes(silent)),
+        })
     }
 
     /// The status without the partitions.
