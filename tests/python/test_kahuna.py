@@ -136,7 +136,8 @@ def test_a_lock_stays_held_when_its_leader_is_killed(locker, cluster, name, part
         ({"expiresMs": -1}, "expiresMs is -1"),
         ({"durability": 7}, "is 7"),
         ({"Durability": 1, "durability": 0}, "twice"),
-        ({"durability": "Persistent"}, "Persistent"),
+        ({"durability": "Persistent"}, 'the field durability: invalid type: string "Persistent"'),
+        ({"lockId": "eW91"}, "the field owner twice"),
     ],
 )
 def test_invalid_input_over_rest_has_a_reason(follower, name, wrong, words):

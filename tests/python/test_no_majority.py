@@ -47,6 +47,11 @@ def calls(shared_cluster, node):
     shared_cluster.heal()
 
 
+def test_the_node_names_the_nodes_that_it_misses(shared_cluster, node):
+    missing = ", ".join(str(peer.number) for peer in shared_cluster.nodes[1:])
+    poll(lambda: f"no heartbeats from node {missing}" in node.send_once("GET", "/readyz").text)
+
+
 def test_the_node_is_live_but_not_ready(node):
     assert node.send_once("GET", "/livez").status_code == 200
     assert node.send_once("GET", "/readyz").status_code == 503
@@ -77,5 +82,15 @@ def test_a_rest_call_can_have_a_shorter_timeout(node):
 
     assert get("/v1/lock?resource=a", "20").status_code == 503
     assert "which nodes are missing; tried for 20ms" in get("/v1/locks", "20").json()["detail"]
+    assert "tried for 20ms" in get("/v1/watch", "20").json()["detail"]
     for wrong in "0", "10001", "1s":
         assert "from 1 to 10000" in get("/v1/lock?resource=a", wrong).json()["detail"]
+
+
+def test_a_kahuna_call_can_have_the_headers_of_kapu(node):
+    def get_info(header, value):
+        return node.send_once("POST", "/v1/locks/get-info", json={"resource": "a"}, headers={header: value})
+
+    assert get_info("kapu-timeout-ms", "20").json()["type"] == kahuna.MUST_RETRY
+    assert get_info("kapu-timeout-ms", "0").status_code == 400
+    assert get_info("kapu-cluster", "0123456789abcdef").status_code == 421

@@ -72,11 +72,10 @@ impl Locker for LockerApi {
         let entrance = Entrance::of(&request);
         let (timeout, request) = (timeout_of(request.metadata()), request.into_inner());
         let call = Call {
-            operation: Operation::TryLock {
-                expires_ms: request.expires_ms,
-            },
+            operation: Operation::TryLock,
             resource: &request.resource,
             owner: &request.owner,
+            expires_ms: request.expires_ms,
             durability: request.durability,
         };
         let reply = call.answer(&entrance, timeout).await.unwrap_or_else(without_reason);
@@ -94,11 +93,10 @@ impl Locker for LockerApi {
         let entrance = Entrance::of(&request);
         let (timeout, request) = (timeout_of(request.metadata()), request.into_inner());
         let call = Call {
-            operation: Operation::Extend {
-                expires_ms: request.expires_ms,
-            },
+            operation: Operation::Extend,
             resource: &request.resource,
             owner: request.owner(),
+            expires_ms: request.expires_ms,
             durability: request.durability,
         };
         let reply = call.answer(&entrance, timeout).await.unwrap_or_else(without_reason);
@@ -116,6 +114,7 @@ impl Locker for LockerApi {
             operation: Operation::Unlock,
             resource: &request.resource,
             owner: request.owner(),
+            expires_ms: 0,
             durability: request.durability,
         };
         let reply = call.answer(&entrance, timeout).await.unwrap_or_else(without_reason);
@@ -132,6 +131,7 @@ impl Locker for LockerApi {
             operation: Operation::Get,
             resource: &request.resource,
             owner: &[],
+            expires_ms: 0,
             durability: request.durability,
         };
         Ok(Response::new(

@@ -26,8 +26,8 @@ pub const EPHEMERAL_PREFIX: &str = ".ephemeral/";
 
 #[derive(Clone, Copy)]
 enum Operation {
-    TryLock { expires_ms: i32 },
-    Extend { expires_ms: i32 },
+    TryLock,
+    Extend,
     Unlock,
     Get,
 }
@@ -37,6 +37,8 @@ struct Call<'a> {
     operation: Operation,
     resource: &'a str,
     owner: &'a [u8],
+    /// Only `TryLock` and `Extend` use it.
+    expires_ms: i32,
     durability: i32,
 }
 
@@ -77,18 +79,14 @@ impl Call<'_> {
 
     fn request(&self) -> Result<Request, Failure> {
         let (resource, hold) = (self.name()?, HoldId::Any);
-        let ttl_ms = |expires_ms| {
-            let checked = check_ttl(u64::try_from(expires_ms).unwrap_or_default());
-            checked.map_err(|error| Failure::invalid(format_args!("expiresMs is {expires_ms}: {error}")))
-        };
         Ok(match self.operation {
-            Operation::TryLock { expires_ms } => {
-                Acquire::new(resource, self.owner()?, ttl_ms(expires_ms)?, AcquisitionId::default()).into()
+            Operation::TryLock => {
+                Acquire::new(resource, self.owner()?, self.ttl_ms()?, AcquisitionId::default()).into()
             }
-            Operation::Extend { expires_ms } => Request::Command(Command::Extend {
+            Operation::Extend => Request::Command(Command::Extend {
                 resource,
                 owner: self.owner()?,
-                ttl_ms: ttl_ms(expires_ms)?,
+                ttl_ms: self.ttl_ms()?,
                 hold,
                 is_final: false,
             }),
@@ -99,6 +97,11 @@ impl Call<'_> {
             }),
             Operation::Get => Request::Query(Query::Get { resource }),
         })
+    }
+
+    fn ttl_ms(&self) -> Result<u64, Failure> {
+        let checked = check_ttl(u64::try_from(self.expires_ms).unwrap_or_default());
+        checked.map_err(|error| Failure::invalid(format_args!("expiresMs is {}: {error}", self.expires_ms)))
     }
 
     fn owner(&self) -> Result<Owner, Failure> {
