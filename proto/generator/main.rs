@@ -14,11 +14,12 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 const PUBLIC: [&str; 2] = ["kapu/v1/lock.proto", "kapu/v1/cluster.proto"];
 const INTERNAL: [&str; 3] = ["kapu/v1/raft.proto", "kapu/v1/log.proto", "kapu/v1/map.proto"];
 /// The protocols of other products. kapu needs only their servers.
-const FOREIGN: [&str; 4] = [
+const FOREIGN: [&str; 5] = [
     "kahuna/locker.proto",
     "etcd/lease.proto",
     "etcd/lock.proto",
     "etcd/election.proto",
+    "etcd/cluster.proto",
 ];
 const ETCD_PACKAGES: [&str; 4] = ["mvccpb", "etcdserverpb", "v3lockpb", "v3electionpb"];
 

@@ -21,12 +21,14 @@ use crate::limits;
 /// How often a watch of the health looks for a change.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// All services have the same health. The empty name means the whole node.
-const SERVICES: [&str; 7] = [
+const SERVICES: [&str; 9] = [
     "",
     "kapu.v1.LockService",
     "kapu.v1.ClusterService",
     "Locker",
+    "etcdserverpb.Cluster",
     "etcdserverpb.Lease",
+    "etcdserverpb.Maintenance",
     "v3lockpb.Lock",
     "v3electionpb.Election",
 ];

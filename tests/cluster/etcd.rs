@@ -2,13 +2,18 @@
 
 #![expect(clippy::unwrap_used, reason = "the helpers are part of the tests")]
 
+use bytes::Bytes;
 use etcd_client::{
     Client, Error, LeaseGrantOptions, LeaseTimeToLiveOptions, LockOptions, LockResponse, ProclaimOptions, ResignOptions,
 };
+use http_body_util::{BodyExt as _, Full};
 use kapu::lock::Outcome;
 use kapu::types::NodeId;
 use tokio::task::JoinSet;
 use tonic::Code;
+use tonic::body::Body;
+use tonic::transport::Channel;
+use tower::ServiceExt as _;
 
 use crate::harness::Cluster;
 use crate::ledger::HELD;
@@ -133,7 +138,9 @@ async fn an_election_continues_while_the_leader_of_its_partition_fails() {
             .to_string()
             .contains("election: no leader")
     );
-    let mut observed = client.observe("e").await.unwrap();
+    let (first, second) = (grant(&client, 600).await, grant(&client, 600).await);
+    let mut other = client.clone();
+    let (mut observed, mut won) = tokio::try_join!(other.observe("e"), client.campaign("e", "one", first)).unwrap();
     let mut next = async || {
         observed
             .message()
@@ -145,8 +152,7 @@ async fn an_election_continues_while_the_leader_of_its_partition_fails() {
             .value()
             .to_vec()
     };
-    let (first, second) = (grant(&client, 600).await, grant(&client, 600).await);
-    let leader = client.campaign("e", "one", first).await.unwrap().take_leader().unwrap();
+    let leader = won.take_leader().unwrap();
     assert_eq!(next().await, b"one");
     let as_leader = || Some(ProclaimOptions::new().with_leader(leader.clone()));
     client.proclaim([0xff, 0], as_leader()).await.unwrap();
@@ -158,7 +164,6 @@ async fn an_election_continues_while_the_leader_of_its_partition_fails() {
         (leader.key(), first, leader.rev())
     );
 
-    let mut other = client.clone();
     let resign = async {
         wait_for_waiters(&cluster, "e", 1).await;
         cluster.kill(node);
@@ -257,7 +262,7 @@ async fn waiting_calls_leave_streams_for_an_unlock() {
     let mut client = connect(&cluster, NodeId(1)).await;
     let (held, mut observers) = (client.lock("a", None).await.unwrap(), Vec::new());
     for _ in 0..kapu::limits::CONNECTION_WAITERS_MAX {
-        observers.push(client.observe("e").await.unwrap());
+        observers.push(client.observe("a").await.unwrap());
     }
     assert_eq!(code(client.lock("a", None).await), Code::ResourceExhausted);
     client.unlock(held.key()).await.unwrap();
@@ -282,4 +287,69 @@ async fn a_link_that_never_became_ready_does_not_end_its_lease() {
     }
     client.lease_revoke(4).await.unwrap();
     assert_eq!(own.list("").await.unwrap().next().await, Ok(None));
+}
+
+/// Symptom: the Erlang client could not connect, because it checks each node with these calls.
+#[tokio::test]
+async fn a_client_finds_the_members_and_a_leader() {
+    let mut cluster = Cluster::start(3).await;
+    let mut client = connect(&cluster, NodeId(2)).await;
+    let expected = [1, 2, 3].map(|id| (id, vec![format!("http://{}", cluster.endpoint(NodeId(id)))]));
+    until("the node knows all addresses and leaders", async || {
+        let (list, status) = (client.member_list().await.unwrap(), client.status().await.unwrap());
+        let members = list.members().iter();
+        let is_complete = members
+            .map(|member| (member.id(), member.client_urls().to_vec()))
+            .eq(expected.clone());
+        (is_complete && status.leader() != 0 && status.errors().is_empty()).then_some(())
+    })
+    .await;
+    let error = client.member_remove(1).await.unwrap_err();
+    assert!(error.to_string().contains("this is kapu"), "{error}");
+
+    cluster.kill(NodeId(1));
+    cluster.kill(NodeId(3));
+    until("the node reports that it has no leader", async || {
+        let status = client.status().await.unwrap();
+        (status.leader() == 0 && !status.errors().is_empty()).then_some(())
+    })
+    .await;
+}
+
+/// Symptom: the Erlang client lost its locks after a short outage, and never learned that it had won an election.
+#[tokio::test]
+async fn replies_have_the_frames_of_etcd() {
+    const COUNT: usize = 200;
+    /// A message with the id 7 in its first field.
+    const REQUEST: [u8; 7] = [0, 0, 0, 0, 2, 8, 7];
+    let cluster = Cluster::start(1).await;
+    let url = format!("http://{}", cluster.endpoint(NodeId(1)));
+    let channel = Channel::from_shared(url).unwrap().connect().await.unwrap();
+    let call = async |method: &str, count| {
+        let request = http::Request::post(format!("/etcdserverpb.Lease/{method}"));
+        let body = Body::new(Full::new(Bytes::from(REQUEST.repeat(count))));
+        let request = request.header("content-type", "application/grpc").body(body);
+        channel.clone().oneshot(request.unwrap()).await.unwrap()
+    };
+
+    let mut replies = call("LeaseKeepAlive", COUNT).await.into_body();
+    let mut next = async || replies.frame().await.unwrap().unwrap();
+    for _ in 0..COUNT {
+        let data = next().await.into_data().unwrap();
+        assert_eq!(data.len(), 5 + usize::from(data[4]), "the frame has one message");
+    }
+    let trailers = next().await.into_trailers().unwrap();
+    let trailers = Vec::from_iter(
+        trailers
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.to_str().unwrap())),
+    );
+    assert_eq!(trailers, [("grpc-status", "0"), ("grpc-message", "")]);
+
+    let refused = call("LeaseRevoke", 1).await;
+    assert_eq!(
+        refused.headers()["grpc-message"],
+        "etcdserver: requested lease not found"
+    );
+    assert!(refused.into_body().frame().await.is_none());
 }

@@ -13,6 +13,7 @@ from secure import SecureCluster, User
 ENTRY_POINTS = [line.split()[:3] for line in (ROOT / "tests/entry-points.txt").read_text().splitlines()[1:]]
 # What a known client gets without any permission.
 FREE = ("/grpc.", "/livez", "/readyz", "/metrics", "/openapi.json", "/v1/status", "/kapu.v1.ClusterService/Status")
+FREE += ("/etcdserverpb.Maintenance/Status", "/etcdserverpb.Cluster/MemberList")
 HOLD = {"resource": "a", "owner": "x"}
 KAHUNA = ("POST", {"resource": "a", "owner": "eA==", "expiresMs": 1})
 HTTP = {

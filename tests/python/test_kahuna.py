@@ -2,11 +2,12 @@
 
 import time
 
+import grpc
 import kahuna_pb2 as kahuna
 import pytest
 
 from kahuna_client import GrpcLocker, HttpLocker
-from nodes import LONG_MS, poll
+from nodes import LONG_MS, TIMEOUT, poll
 
 
 @pytest.fixture(params=[GrpcLocker, HttpLocker], ids=["grpc", "http"])
@@ -151,3 +152,10 @@ def test_the_case_of_a_field_does_not_matter_over_rest(follower, name):
     body = {"Resource": name, "Owner": "bWU=", "ExpiresMs": LONG_MS, "Durability": 1}
     poll(lambda: follower.post("/v1/locks/try-lock", **body).json()["type"] == kahuna.LOCKED)
     assert follower.holder(name)["owner"] == "me"
+
+
+def test_the_stream_for_keys_is_unimplemented(follower):
+    """Kahuna's client always opens it. After another result, it would close its stream for locks, too."""
+    with follower.channel() as channel:
+        keys = channel.stream_stream("/KeyValuer/BatchClientKeyValueRequests")(iter([]), timeout=TIMEOUT)
+        assert keys.code() == grpc.StatusCode.UNIMPLEMENTED

@@ -1,6 +1,6 @@
 //! The service `v3electionpb.Election`: the leader holds a lock, and its value is the information of the hold.
 
-use futures_util::stream;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tonic::{Request, Response, Status, async_trait};
 
 use super::key::{Key, decode_name, info_of, value_of};
@@ -86,7 +86,10 @@ impl pb::election_server::Election for EtcdApi {
                 Ok(Some((etcd.leader_response(resource, holder), (holders, waiter))))
             }
         });
-        Ok(Response::new(entrance.replies(leaders)))
+        let mut leaders = entrance.replies(leaders);
+        // As in etcd, the headers come with the first leader. `eetcd` fails if they come alone.
+        let first = leaders.try_next().await?;
+        Ok(Response::new(stream::iter(first.map(Ok)).chain(leaders).boxed()))
     }
 
     async fn resign(&self, request: Request<pb::ResignRequest>) -> Reply<pb::ResignResponse> {

@@ -3,14 +3,18 @@
 //! A lock or an election is kapu's lock of the same name, and a revision is a fencing token. [`crate::client::proxy`]
 //! keeps the leases. There is no key-value store. Clients compare the texts of some errors, so these are etcd's.
 
+mod cluster;
 mod election;
+mod framing;
 mod key;
 mod lease;
 mod lock;
 
+use axum::middleware::map_response;
+use http::Uri;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::service::Routes;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::Entrance;
 use crate::client::ClientError;
@@ -19,7 +23,9 @@ use crate::limits;
 use crate::server::ConnectionState;
 use crate::types::FencingToken;
 use pb::etcdserverpb::ResponseHeader;
+use pb::etcdserverpb::cluster_server::ClusterServer;
 use pb::etcdserverpb::lease_server::LeaseServer;
+use pb::etcdserverpb::maintenance_server::MaintenanceServer;
 use pb::v3electionpb::election_server::ElectionServer;
 use pb::v3lockpb::lock_server::LockServer;
 
@@ -29,7 +35,7 @@ mod pb {
 
 type Reply<T> = Result<Response<T>, Status>;
 
-/// All three services.
+/// All services.
 struct EtcdApi;
 
 /// The node for one call.
@@ -41,18 +47,30 @@ struct Etcd {
 
 pub fn add(routes: Routes) -> Routes {
     let bytes_max = limits::REQUEST_BYTES_MAX;
-    routes
+    let own = Routes::from(axum::Router::new())
         .add_service(LeaseServer::new(EtcdApi).max_decoding_message_size(bytes_max))
         .add_service(LockServer::new(EtcdApi).max_decoding_message_size(bytes_max))
         .add_service(ElectionServer::new(EtcdApi).max_decoding_message_size(bytes_max))
+        .add_service(MaintenanceServer::new(EtcdApi).max_decoding_message_size(bytes_max))
+        .add_service(ClusterServer::new(EtcdApi).max_decoding_message_size(bytes_max));
+    let own = own.into_axum_router().route_layer(map_response(finish));
+    Routes::from(routes.into_axum_router().merge(own))
 }
 
-/// The error for a path that belongs to one of the other services of etcd.
+async fn finish(uri: Uri, response: axum::response::Response) -> axum::response::Response {
+    // tonic gives no reason if one of the services lacks a method.
+    let is_missing = Status::from_header_map(response.headers())
+        .is_some_and(|status| status.code() == Code::Unimplemented && status.message().is_empty());
+    let error = is_missing.then(|| not_served(uri.path())).flatten();
+    framing::as_etcd(error.map_or(response, Status::into_http))
+}
+
+/// The error for a path that belongs to one of the other calls of etcd.
 pub fn not_served(path: &str) -> Option<Status> {
     path.starts_with("/etcdserverpb.").then(|| {
         Status::unimplemented(format!(
-            "this is kapu, which has no key-value store and does not serve {path}; it serves etcd's services Lock, \
-             Lease and Election. In place of etcdctl, use `kapu lock`, `kapu elect` and `kapu status`"
+            "this is kapu, which has no key-value store and no users, and does not serve {path}; it serves etcd's \
+             services Lock, Lease and Election. In place of etcdctl, use `kapu lock`, `kapu elect` and `kapu status`"
         ))
     })
 }

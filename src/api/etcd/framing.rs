@@ -1,0 +1,53 @@
+//! Sends replies in the same HTTP/2 frames as etcd.
+//!
+//! gRPC allows other forms, but the Erlang client `eetcd` reads the frames itself:
+//! - It expects one message in each data frame. With two keep-alives in one, it stops to renew the lease.
+//! - It expects the trailer `grpc-message` also after a success. Without that, a candidate never learns that it leads.
+//! - It does not decode that trailer, so spaces must not be escaped.
+
+use axum::body::Body;
+use axum::response::Response;
+use bytes::{Buf as _, Bytes};
+use futures_util::{TryStreamExt as _, stream};
+use http::{HeaderMap, HeaderValue};
+use http_body_util::{BodyStream, StreamBody};
+use hyper::body::Frame;
+use tonic::Status;
+
+/// A message begins with one byte of flags, and its length in four bytes.
+const MESSAGE_HEAD_BYTES: usize = 5;
+
+pub fn as_etcd(mut response: Response) -> Response {
+    // An error before the first message is one frame with headers, and its body must stay empty.
+    if response.headers().contains_key(Status::GRPC_STATUS) {
+        write_message(response.headers_mut());
+        return response;
+    }
+    response.map(|body| {
+        let split = |frame| stream::iter(frames_for(frame).into_iter().map(Ok::<_, axum::Error>));
+        Body::new(StreamBody::new(BodyStream::new(body).map_ok(split).try_flatten()))
+    })
+}
+
+fn frames_for(mut frame: Frame<Bytes>) -> Vec<Frame<Bytes>> {
+    if let Some(data) = frame.data_mut() {
+        return std::iter::from_fn(|| take_message(data)).map(Frame::data).collect();
+    }
+    if let Some(trailers) = frame.trailers_mut() {
+        write_message(trailers);
+    }
+    vec![frame]
+}
+
+/// tonic puts only whole messages into a frame.
+fn take_message(data: &mut Bytes) -> Option<Bytes> {
+    let length = data.get(1..MESSAGE_HEAD_BYTES)?.get_u32() as usize;
+    Some(data.split_to(MESSAGE_HEAD_BYTES + length))
+}
+
+fn write_message(headers: &mut HeaderMap) {
+    let escaped = headers.get(Status::GRPC_MESSAGE).and_then(|text| text.to_str().ok());
+    let text = escaped.unwrap_or_default().replace("%20", " ");
+    let text = HeaderValue::from_str(text.trim()).expect("a header stays valid with spaces");
+    headers.insert(Status::GRPC_MESSAGE, text);
+}
