@@ -1,8 +1,13 @@
 """The limits that an operator can lower, with a real node."""
 
-import pytest
+import uuid
 
-from nodes import LONG_MS, Cluster, kapu
+import grpc
+import pytest
+from etcd import lease_pb2, lease_pb2_grpc, lock_pb2, lock_pb2_grpc
+
+from kapu_client import partition_of
+from nodes import LONG_MS, TIMEOUT, Cluster, kapu, poll
 
 
 @pytest.fixture(scope="module")
@@ -47,3 +52,32 @@ def test_a_session_gets_a_lock_from_the_line_with_its_own_lease(node):
     node.post("/v1/lock", resource="f", owner="z", ttl_ms=500)
     flags = ["--endpoints", node.address, "--info", "a", "--ttl", "1h", "--wait", "1m"]
     kapu("try-lock", "f", "--owner", ".session/0/short", *flags)
+
+
+def test_a_lease_of_etcd_is_revoked_at_the_memory_limit(tmp_path):
+    """Symptom: leaked leases filled a cluster, and none of them could be revoked, because that needed some bytes."""
+    with Cluster(tmp_path, ["--state-bytes-max", 2**20], partitions=2) as cluster, cluster.nodes[0].channel() as channel:
+        node, leases = cluster.nodes[0], lease_pb2_grpc.LeaseStub(channel)
+        lease = leases.LeaseGrant(lease_pb2.LeaseGrantRequest(TTL=600), timeout=TIMEOUT).ID
+        token = lock(node, "last").json()["fencing_token"]
+        poll(lambda: [lock(node, uuid.uuid4().hex, info="x" * 2000).status_code for _ in range(64)][-1] == 429)
+        # Uses the last free bytes.
+        size = 0
+        for step in (2**power for power in reversed(range(12))):
+            if node.post("/v1/set-info", resource="last", owner="x", fencing_token=token, info="x" * (size + step)).ok:
+                size += step
+        assert size < 4095
+        leases.LeaseRevoke(lease_pb2.LeaseRevokeRequest(ID=lease), timeout=TIMEOUT)
+
+
+def test_a_session_that_got_no_link_does_not_block_the_next_lease(tmp_path):
+    """Symptom: after a cancelled `Lock`, a session outlived its revoked lease. Here a limit ends the call instead."""
+    with Cluster(tmp_path, ["--session-locks-max", 1], partitions=2) as cluster, cluster.nodes[0].channel() as channel:
+        leases, locks = lease_pb2_grpc.LeaseStub(channel), lock_pb2_grpc.LockStub(channel)
+        at_home, elsewhere = (next(name for name in "abcdefgh" if partition_of(name, 2) == wanted) for wanted in (0, 1))
+        leases.LeaseGrant(lease_pb2.LeaseGrantRequest(ID=2, TTL=600), timeout=TIMEOUT)
+        locks.Lock(lock_pb2.LockRequest(name=at_home.encode(), lease=2), timeout=TIMEOUT)
+        with pytest.raises(grpc.RpcError, match="RESOURCE_EXHAUSTED"):
+            locks.Lock(lock_pb2.LockRequest(name=elsewhere.encode(), lease=2), timeout=TIMEOUT)
+        leases.LeaseRevoke(lease_pb2.LeaseRevokeRequest(ID=2), timeout=TIMEOUT)
+        poll(lambda: not cluster.nodes[0].get("/v1/locks", prefix=".session/").json()["items"])

@@ -5,7 +5,7 @@
 //!
 //! | lock | partition | owner | information |
 //! |---|---|---|---|
-//! | `.session/2/lease/ID` | 2, the home | `lease ID in 2` | the ttl in milliseconds, followed by ` closing` during a revocation |
+//! | `.session/2/lease/ID` | 2, the home | `lease ID in 2` | the ttl in milliseconds, or `-` during a revocation |
 //! | `.session/2/lease/ID/5` | 2 | `.session/2/lease/ID` | the token of the session in 5, when the link is *ready* |
 //! | `.session/5/lease/ID` | 5 | `lease ID in 5` | |
 //! | `orders/42` | 5 | `.session/5/lease/ID` | |
@@ -36,6 +36,10 @@ use crate::limits;
 use crate::lock::{Acquire, Command, HoldId, ListRange, Listed, Outcome, Request};
 use crate::types::{AcquisitionId, FencingToken, Info, Owner, PartitionId, Resource, SESSION_PREFIX, check_ttl};
 use records::{Home, decode_link, encode_link};
+
+/// The time of a session until it is linked. If its call is cancelled before that, no revocation can find it. It would
+/// then keep a later lease with the same id out of its partition.
+const UNLINKED_MS: u64 = 1_000;
 
 /// Identifies a lease. Its home partition is this number modulo the number of partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,11 +122,7 @@ impl Proxy {
             check_ttl(ttl_ms)?,
             acquisition,
         );
-        let info = Home {
-            ttl_ms,
-            is_closing: false,
-        }
-        .encode();
+        let info = Home::Open { ttl_ms }.encode();
         Ok(Acquire { info, ..wanted }.into())
     }
 
@@ -148,7 +148,10 @@ impl Proxy {
         let partition = self.home(id);
         let holder = self.client.holder(self.session(id, partition).as_str()).await?;
         Ok(holder.and_then(|holder| {
-            let Home { ttl_ms, is_closing } = Home::decode(&holder.info)?;
+            let (ttl_ms, is_closing) = match Home::decode(&holder.info)? {
+                Home::Open { ttl_ms } => (ttl_ms, false),
+                Home::Closing => (holder.expires_in_ms, true),
+            };
             Some(LeaseStatus {
                 ttl_ms,
                 is_closing,
@@ -166,6 +169,9 @@ impl Proxy {
         let Some(lease @ LeaseStatus { ttl_ms, home, .. }) = self.lease(id).await? else {
             return Ok(None);
         };
+        if lease.is_closing {
+            return self.close_all(id, home).await.map(|()| None);
+        }
         if !self.renew(id, home, ttl_ms).await? {
             return Ok(None);
         }
@@ -184,9 +190,8 @@ impl Proxy {
             return Ok(None);
         };
         let renewed = try_join_limited(ready.iter().map(|other| self.renew(id, *other, ttl_ms))).await?;
-        if lease.is_closing || renewed.contains(&false) {
-            self.close_all(id, &lease).await?;
-            return Ok(None);
+        if renewed.contains(&false) {
+            return self.close_all(id, home).await.map(|()| None);
         }
         Ok(Some(ttl_ms))
     }
@@ -196,7 +201,7 @@ impl Proxy {
         let Some(lease) = self.lease(id).await? else {
             return Ok(false);
         };
-        self.close_all(id, &lease).await?;
+        self.close_all(id, lease.home).await?;
         Ok(true)
     }
 
@@ -290,14 +295,11 @@ impl Proxy {
         if self.linked_token(&link).await?.is_some() {
             return Ok(true);
         }
-        let Some(LeaseStatus {
-            home, expires_in_ms, ..
-        }) = self.lease(id).await?
-        else {
+        let Some(LeaseStatus { home, .. }) = self.lease(id).await? else {
             return Ok(false);
         };
         // A partition that refuses the session gets no link, so it cannot fail the keep-alives.
-        self.create(id, home, partition, expires_in_ms).await?;
+        self.create(id, home, partition, UNLINKED_MS).await?;
         let wanted = Acquire::new(
             link.clone(),
             self.lock_owner(id, home.partition),
@@ -390,17 +392,13 @@ impl Proxy {
     }
 
     /// Closes the home session last, so that a retry still finds the others.
-    async fn close_all(&self, id: LeaseId, &LeaseStatus { ttl_ms, home, .. }: &LeaseStatus) -> Result<(), ClientError> {
+    async fn close_all(&self, id: LeaseId, home: Session) -> Result<(), ClientError> {
         if self.partitions > 1 {
             let mark = Command::SetInfo {
                 resource: self.session(id, home.partition),
                 owner: id.session_owner(home.partition),
                 fencing_token: home.token,
-                info: Home {
-                    ttl_ms,
-                    is_closing: true,
-                }
-                .encode(),
+                info: Home::Closing.encode(),
             };
             self.command(mark).await?;
         }

@@ -4,26 +4,33 @@
 
 use crate::types::{FencingToken, Info, check_ttl};
 
-const CLOSING: &str = " closing";
+/// No ttl has a shorter text. A node at its memory limit would refuse a longer one, and so the revocation.
+const CLOSING: &str = "-";
 
 /// The information of a home session.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Home {
-    pub ttl_ms: u64,
+pub enum Home {
+    Open {
+        ttl_ms: u64,
+    },
     /// The lease is being revoked, so no further link becomes ready.
-    pub is_closing: bool,
+    Closing,
 }
 
 impl Home {
     pub fn encode(&self) -> Info {
-        let mark = if self.is_closing { CLOSING } else { "" };
-        Info::new(&format!("{}{mark}", self.ttl_ms)).expect("it is short")
+        let info = match self {
+            Self::Open { ttl_ms } => Info::new(&ttl_ms.to_string()),
+            Self::Closing => Info::new(CLOSING),
+        };
+        info.expect("it is short")
     }
 
     pub fn decode(info: &Info) -> Option<Self> {
-        let ttl_ms = check_ttl(info.as_str().trim_end_matches(CLOSING).parse().ok()?).ok()?;
-        let is_closing = info.as_str().ends_with(CLOSING);
-        Some(Self { ttl_ms, is_closing })
+        match info.as_str() {
+            CLOSING => Some(Self::Closing),
+            text => check_ttl(text.parse().ok()?).ok().map(|ttl_ms| Self::Open { ttl_ms }),
+        }
     }
 }
 
@@ -43,8 +50,7 @@ mod tests {
     #[test]
     fn the_stored_texts_are_pinned() {
         let info = |text| Info::new(text).unwrap();
-        for (text, is_closing) in [("7", false), ("7 closing", true)] {
-            let home = Home { ttl_ms: 7, is_closing };
+        for (text, home) in [("7", Home::Open { ttl_ms: 7 }), ("-", Home::Closing)] {
             assert_eq!((home.encode(), Home::decode(&info(text))), (info(text), Some(home)));
         }
         assert_eq!(encode_link(FencingToken(7)), info("7"));
