@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
 use super::audit;
@@ -101,6 +102,12 @@ impl Entrance {
             self.principal.identity(),
             Arc::clone(&port.places),
         )
+    }
+
+    /// Counts a watch of all partitions, until the result is dropped. `None` at the limit.
+    pub fn add_watch(&self) -> Option<OwnedSemaphorePermit> {
+        let watched = Arc::clone(&self.port.watched);
+        watched.try_acquire_many_owned(self.port.partitions).ok()
     }
 
     /// Starts a task for the requests of a stream.

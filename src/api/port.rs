@@ -44,6 +44,8 @@ pub struct Port {
     pub proxies: AtomicU64,
     /// The places in lines that the proxies keep.
     pub places: Arc<Semaphore>,
+    /// One permit for each partition of each watch over REST.
+    pub watched: Arc<Semaphore>,
     refusals: RareWarning,
 }
 
@@ -67,6 +69,7 @@ impl Port {
             running,
             proxies: AtomicU64::default(),
             places: Arc::new(Semaphore::new(limits::PLACES_KEPT_MAX)),
+            watched: Arc::new(Semaphore::new(limits::WATCHED_PARTITIONS_MAX)),
             refusals: RareWarning::default(),
         }
     }

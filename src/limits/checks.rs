@@ -8,6 +8,7 @@ const _: () = {
     assert!(PIPELINE_WAITERS_MAX * 2 <= PENDING_REQUESTS_MAX);
     // One stream of keep-alives leaves room for other clients.
     assert!(STREAM_REQUESTS_MAX * LEASE_REQUESTS_MAX * 2 <= FORWARDED_REQUESTS_MAX);
+    assert!(PARTITIONS_MAX as usize <= WATCHED_PARTITIONS_MAX);
     assert!(PEER_CONNECTIONS_MAX > NODES_MAX * 2 + 64);
     assert!(RESOURCE_BYTES_MAX + OWNER_BYTES_MAX + INFO_BYTES_MAX + 256 <= REQUEST_BYTES_MAX);
     assert!(REQUEST_BYTES_MAX <= COMMAND_BYTES_MAX);

@@ -14,6 +14,7 @@ use super::Node;
 use super::extract::Params;
 use super::problem::{Kind, Problem};
 use crate::client::{ClientError, Watch};
+use crate::limits::WATCHED_PARTITIONS_MAX;
 use crate::types::check_prefix;
 
 #[derive(Deserialize, IntoParams)]
@@ -59,6 +60,7 @@ pub async fn watch(
     let last = headers
         .get("last-event-id")
         .map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
+    let permit = entrance.add_watch().ok_or_else(|| too_many(entrance.partitions()))?;
     let watch = match last.or(selection.after) {
         None => client.watch(&prefix).await?,
         Some(id) => {
@@ -68,8 +70,20 @@ pub async fn watch(
     };
     let started = event(&watch, serde_json::Map::new()).event("started");
     let events = stream::iter([started]).chain(stream::unfold(Some(watch), next));
-    let events = events.take_until(entrance.stopped()).map(Ok::<_, Infallible>);
+    let events = events.take_until(entrance.stopped()).map(move |event| {
+        // The watch counts until this closure is dropped.
+        let _permit = &permit;
+        Ok::<_, Infallible>(event)
+    });
     Ok(Sse::new(events).keep_alive(KeepAlive::default()))
+}
+
+fn too_many(partitions: u32) -> Problem {
+    let limit = WATCHED_PARTITIONS_MAX / partitions as usize;
+    let detail = format!(
+        "this node serves {limit} watches, which is its limit with {partitions} partitions; use another node, or share one watch with a shorter prefix"
+    );
+    Problem::new(Kind::Full, detail)
 }
 
 /// The next event, and the watch if it continues.

@@ -42,12 +42,17 @@ struct Double {
     asked: mpsc::UnboundedSender<Asked>,
     /// Whether the double knows its cluster, which is 5.
     has_map: Arc<AtomicBool>,
+    partitions: u32,
 }
 
 impl Double {
     fn new(asked: mpsc::UnboundedSender<Asked>) -> Self {
         let has_map = Arc::new(AtomicBool::new(true));
-        Self { asked, has_map }
+        Self {
+            asked,
+            has_map,
+            partitions: 1,
+        }
     }
 }
 
@@ -69,7 +74,7 @@ impl Backend for Double {
     }
 
     fn partitions(&self) -> u32 {
-        1
+        self.partitions
     }
 
     fn brief_status(&self) -> NodeStatus {
@@ -117,6 +122,7 @@ fn status() -> NodeStatus {
     NodeStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         cluster: "test".to_owned(),
+        cluster_id: ClusterId(5),
         node_id: NodeId(1),
         client_address: "127.0.0.1:2070".to_owned(),
         nodes: vec![NodeInfo {
@@ -155,11 +161,18 @@ fn options() -> Options {
 }
 
 async fn start() -> Served {
+    start_with(1).await
+}
+
+async fn start_with(partitions: u32) -> Served {
     let (double, asked) = mpsc::unbounded_channel();
     let (stop, stopped) = oneshot::channel();
     let (end, ended) = oneshot::channel();
     let stopped = async move { stopped.await.unwrap_or_default() };
-    let backend = Double::new(double);
+    let backend = Double {
+        partitions,
+        ..Double::new(double)
+    };
     let has_map = Arc::clone(&backend.has_map);
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.0.local_addr().unwrap();

@@ -96,3 +96,28 @@ async fn grpc_over_http_1_is_refused_before_its_body() {
     stream.read_exact(&mut status).await.unwrap();
     assert_eq!(&status, b"HTTP/1.1 505");
 }
+
+/// Symptom: 100 idle watches of 1,000 partitions exceeded the limit of requests. Their retries made leaders lose their
+/// partitions.
+#[tokio::test]
+async fn a_watch_over_rest_is_refused_before_its_requests_exceed_the_limit() {
+    let mut served = start_with(limits::PARTITIONS_MAX).await;
+    let address = served.address;
+    let watch = async || {
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        let call = b"GET /v1/watch?after=0000000000000005/0:1.0.1 HTTP/1.1\r\nHost: localhost\r\n\r\n";
+        stream.write_all(call).await.unwrap();
+        let mut head = [0; 12];
+        stream.read_exact(&mut head).await.unwrap();
+        (String::from_utf8_lossy(&head[9..]).into_owned(), stream)
+    };
+    let mut open = Vec::new();
+    for _ in 0..limits::WATCHED_PARTITIONS_MAX / limits::PARTITIONS_MAX as usize {
+        let (status, stream) = watch().await;
+        assert_eq!(status, "200");
+        open.push((stream, served.next().await));
+    }
+    assert_eq!(watch().await.0, "429");
+    open.pop();
+    while watch().await.0 != "200" {}
+}
