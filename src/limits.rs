@@ -280,8 +280,8 @@ pub const FORWARDED_REQUESTS_MAX: usize = 64 * 1024;
 /// yet to give up. Above it, requests that wait are refused as overloaded. All of them fit into the pipeline to a
 /// leader.
 pub const PLACES_KEPT_MAX: usize = PIPELINE_WAITERS_MAX;
-/// The maximum number of watches over REST at one node, multiplied by the number of partitions. Each watch keeps one
-/// request waiting in each partition. Above it, a new watch is refused.
+/// The maximum number of waiting requests of all REST watches at one node. A watch has one in each partition. Above it,
+/// a new watch is refused.
 pub const WATCHED_PARTITIONS_MAX: usize = FORWARDED_REQUESTS_MAX / 2;
 /// The maximum number of requests in progress in one stream of Kahuna or etcd. At the limit, the stream is not read.
 pub const STREAM_REQUESTS_MAX: usize = 256;

@@ -105,7 +105,7 @@ impl Entrance {
     }
 
     /// Counts a watch of all partitions, until the result is dropped. `None` at the limit.
-    pub fn add_watch(&self) -> Option<OwnedSemaphorePermit> {
+    pub fn watch_permit(&self) -> Option<OwnedSemaphorePermit> {
         let watched = Arc::clone(&self.port.watched);
         watched.try_acquire_many_owned(self.port.partitions).ok()
     }

@@ -44,7 +44,7 @@ pub struct Port {
     pub proxies: AtomicU64,
     /// The places in lines that the proxies keep.
     pub places: Arc<Semaphore>,
-    /// One permit for each partition of each watch over REST.
+    /// One permit for each waiting request of the REST watches.
     pub watched: Arc<Semaphore>,
     refusals: RareWarning,
 }

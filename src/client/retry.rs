@@ -258,7 +258,7 @@ impl Retry {
     pub fn into_error(self, endpoints: &str) -> ClientError {
         if let Some(doubt) = self.doubt {
             let last = match doubt {
-                // Its text would repeat that of the new error.
+                // Only the reason: `ClientError::Unknown` already says that the result is unknown.
                 CallError::Request(RequestError::Unknown(reason)) => reason.to_owned(),
                 other => other.to_string(),
             };

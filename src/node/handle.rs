@@ -347,7 +347,8 @@ impl Inner {
         !self.gate.is_open() && self.gate.cluster() != ClusterId::default()
     }
 
-    /// The value in the answer of a partition. An error that names the leader gets the leader's address.
+    /// The value in the answer of a partition, or `Unknown` if the node is suspended by now. An error that names the
+    /// leader gets the leader's address.
     fn open<T: Any>(&self, result: Result<Answer, PartitionError>) -> Result<T, PartitionError> {
         match result {
             // The request may have waited since before the suspension.

@@ -76,7 +76,7 @@ pub async fn other_members(env: &Env) -> Result<BTreeMap<NodeId, String>, Recove
 }
 
 /// Whether the node on the data directory of `env` is the only voter of some partition. A start on a copy asks this.
-pub(super) async fn is_only_voter(env: &Env) -> Result<bool, StorageError> {
+pub(super) async fn is_only_voter_of_any(env: &Env) -> Result<bool, StorageError> {
     let (_, Some(home)) = storage::prepare(env)? else {
         return Ok(false);
     };
@@ -88,7 +88,7 @@ pub(super) async fn is_only_voter(env: &Env) -> Result<bool, StorageError> {
 }
 
 /// Whether, according to this storage, the node decides alone who belongs to the cluster.
-pub(super) fn is_only_voter_of_map(opened: &Opened, config: &NodeConfig) -> Result<bool, StorageError> {
+pub(super) fn is_only_voter_of_system(opened: &Opened, config: &NodeConfig) -> Result<bool, StorageError> {
     let home = Home {
         cluster_id: opened.origin.cluster().unwrap_or_default(),
         cluster: config.cluster.clone(),

@@ -80,19 +80,28 @@ pub struct Options {
     pub purpose: Purpose,
 }
 
-/// Why a data directory is opened. This decides about a directory that the peers have refused, and about a *copy*: one
-/// that was copied while its node ran, or after it had crashed.
+/// Why a data directory is opened.
+///
+/// A *copy* is a directory that was copied while its node ran, or after the node had crashed.
+///
+/// | | a stored refusal of the peers | a copy | an unfinished recovery |
+/// |---|---|---|---|
+/// | `Run` | error | error | error |
+/// | `RunOnCopy` | error | becomes the original | error |
+/// | `RunDespiteRefusal` | is deleted | becomes the original | error |
+/// | `Inspect` | stays | stays a copy | allowed |
+/// | `Recover` | is deleted | becomes the original | allowed |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// To run a node. Both are errors.
+    /// A node starts.
     Run,
-    /// The same, but a copy counts as the original from now on.
+    /// A node starts, and its peers can check that a copy is complete.
     RunOnCopy,
-    /// The same, and a stored refusal is deleted: `--ignore-refusal`.
+    /// A node starts with `--ignore-refusal`.
     RunDespiteRefusal,
-    /// To read it. Both stay what they are.
+    /// A command reads the directory of a stopped node.
     Inspect,
-    /// To prepare it for a new cluster. Both count as good from now on.
+    /// A command prepares the directory for a new cluster.
     Recover,
 }
 

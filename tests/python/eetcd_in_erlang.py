@@ -1,4 +1,7 @@
-"""eetcd, the Erlang client of etcd, as Debian ships it. Only ci/eetcd runs these tests."""
+"""eetcd, the Erlang client of etcd, as Debian ships it.
+
+Only ci/eetcd runs these tests: pytest does not collect this file, because its name does not begin with `test_`.
+"""
 
 import os
 import subprocess

@@ -4,6 +4,7 @@
 //! - It expects one message in each data frame. With two keep-alives in one, it stops to renew the lease.
 //! - It expects the trailer `grpc-message` also after a success. Without that, a candidate never learns that it leads.
 //! - It does not decode that trailer, so spaces must not be escaped.
+//! - It expects the headers of `Observe` together with the first message. That call waits for it.
 
 use axum::body::Body;
 use axum::response::Response;
@@ -17,10 +18,10 @@ use tonic::Status;
 /// A message begins with one byte of flags, and its length in four bytes.
 const MESSAGE_HEAD_BYTES: usize = 5;
 
-pub fn as_etcd(mut response: Response) -> Response {
+pub async fn as_etcd(mut response: Response) -> Response {
     // An error before the first message is one frame with headers, and its body must stay empty.
     if response.headers().contains_key(Status::GRPC_STATUS) {
-        write_message(response.headers_mut());
+        set_status_text(response.headers_mut());
         return response;
     }
     response.map(|body| {
@@ -34,7 +35,7 @@ fn frames_for(mut frame: Frame<Bytes>) -> Vec<Frame<Bytes>> {
         return std::iter::from_fn(|| take_message(data)).map(Frame::data).collect();
     }
     if let Some(trailers) = frame.trailers_mut() {
-        write_message(trailers);
+        set_status_text(trailers);
     }
     vec![frame]
 }
@@ -45,7 +46,8 @@ fn take_message(data: &mut Bytes) -> Option<Bytes> {
     Some(data.split_to(MESSAGE_HEAD_BYTES + length))
 }
 
-fn write_message(headers: &mut HeaderMap) {
+/// Adds the text if it is missing, and unescapes its spaces.
+fn set_status_text(headers: &mut HeaderMap) {
     let escaped = headers.get(Status::GRPC_MESSAGE).and_then(|text| text.to_str().ok());
     let text = escaped.unwrap_or_default().replace("%20", " ");
     let text = HeaderValue::from_str(text.trim()).expect("a header stays valid with spaces");

@@ -1,4 +1,4 @@
-//! The lease, lock and election services of etcd.
+//! The lease, lock and election services of etcd, and the calls with which its clients check a node.
 //!
 //! A lock or an election is kapu's lock of the same name, and a revision is a fencing token. [`crate::client::proxy`]
 //! keeps the leases. There is no key-value store. Clients compare the texts of some errors, so these are etcd's.
@@ -35,7 +35,7 @@ mod pb {
 
 type Reply<T> = Result<Response<T>, Status>;
 
-/// All services.
+/// Implements each of the services. It has no state: [`Etcd::of`] takes the node from the call.
 struct EtcdApi;
 
 /// The node for one call.
@@ -53,16 +53,19 @@ pub fn add(routes: Routes) -> Routes {
         .add_service(ElectionServer::new(EtcdApi).max_decoding_message_size(bytes_max))
         .add_service(MaintenanceServer::new(EtcdApi).max_decoding_message_size(bytes_max))
         .add_service(ClusterServer::new(EtcdApi).max_decoding_message_size(bytes_max));
-    let own = own.into_axum_router().route_layer(map_response(finish));
+    let own = own
+        .into_axum_router()
+        .route_layer(map_response(explain_missing_method))
+        .route_layer(map_response(framing::as_etcd));
     Routes::from(routes.into_axum_router().merge(own))
 }
 
-async fn finish(uri: Uri, response: axum::response::Response) -> axum::response::Response {
-    // tonic gives no reason if one of the services lacks a method.
-    let is_missing = Status::from_header_map(response.headers())
-        .is_some_and(|status| status.code() == Code::Unimplemented && status.message().is_empty());
+/// tonic gives no reason if a service lacks a method.
+async fn explain_missing_method(uri: Uri, response: axum::response::Response) -> axum::response::Response {
+    let status = Status::from_header_map(response.headers());
+    let is_missing = status.is_some_and(|status| status.code() == Code::Unimplemented && status.message().is_empty());
     let error = is_missing.then(|| not_served(uri.path())).flatten();
-    framing::as_etcd(error.map_or(response, Status::into_http))
+    error.map_or(response, Status::into_http)
 }
 
 /// The error for a path that belongs to one of the other calls of etcd.

@@ -60,7 +60,7 @@ pub async fn watch(
     let last = headers
         .get("last-event-id")
         .map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
-    let permit = entrance.add_watch().ok_or_else(|| too_many(entrance.partitions()))?;
+    let permit = entrance.watch_permit().ok_or_else(|| too_many(entrance.partitions()))?;
     let watch = match last.or(selection.after) {
         None => client.watch(&prefix).await?,
         Some(id) => {

@@ -37,9 +37,9 @@ use crate::lock::{Acquire, Command, HoldId, ListRange, Listed, Outcome, Request}
 use crate::types::{AcquisitionId, FencingToken, Info, Owner, PartitionId, Resource, SESSION_PREFIX, check_ttl};
 use records::{Home, decode_link, encode_link};
 
-/// The time of a session until it is linked. If its call is cancelled before that, no revocation can find it. It would
-/// then keep a later lease with the same id out of its partition.
-const UNLINKED_MS: u64 = 1_000;
+/// The ttl of a session that has no link yet. A revocation cannot find such a session, so it must expire soon. Until
+/// then, it blocks a new lease with the same id.
+const UNLINKED_TTL_MS: u64 = 1_000;
 
 /// Identifies a lease. Its home partition is this number modulo the number of partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +69,7 @@ impl LeaseId {
 /// A lease that has not ended.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaseStatus {
-    /// The time that each keep-alive gives it.
+    /// The time that each keep-alive gives it. During a revocation, the time that is left.
     pub ttl_ms: u64,
     /// The time that is left.
     pub expires_in_ms: u64,
@@ -299,7 +299,7 @@ impl Proxy {
             return Ok(false);
         };
         // A partition that refuses the session gets no link, so it cannot fail the keep-alives.
-        self.create(id, home, partition, UNLINKED_MS).await?;
+        self.create(id, home, partition, UNLINKED_TTL_MS).await?;
         let wanted = Acquire::new(
             link.clone(),
             self.lock_owner(id, home.partition),

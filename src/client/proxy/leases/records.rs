@@ -4,7 +4,7 @@
 
 use crate::types::{FencingToken, Info, check_ttl};
 
-/// No ttl has a shorter text. A node at its memory limit would refuse a longer one, and so the revocation.
+/// One byte, so that it never needs more memory than the ttl. A node at its memory limit can then still revoke a lease.
 const CLOSING: &str = "-";
 
 /// The information of a home session.
