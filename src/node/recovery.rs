@@ -17,7 +17,6 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::clock::millis;
-use crate::config::NodeConfig;
 use crate::env::Env;
 use crate::hlc::Hlc;
 use crate::limits;
@@ -76,27 +75,21 @@ pub async fn other_members(env: &Env) -> Result<BTreeMap<NodeId, String>, Recove
 }
 
 /// Whether the node on the data directory of `env` is the only voter of some partition. A start on a copy asks this.
-pub(super) async fn is_only_voter_of_any(env: &Env) -> Result<bool, StorageError> {
+pub(super) async fn inspect_only_voter(env: &Env) -> Result<bool, StorageError> {
     let (_, Some(home)) = storage::prepare(env)? else {
         return Ok(false);
     };
     let opened = inspect(env, &home)?;
-    let is_alone = |partition| Ok(Ending::of(&opened, &home, partition)?.members.is_alone(home.node_id));
-    let alone: Result<Vec<bool>, StorageError> = PartitionId::all(home.partitions).map(is_alone).collect();
+    let result = is_only_voter(&opened, &home);
     close(opened).await;
-    Ok(alone?.contains(&true))
+    result
 }
 
-/// Whether, according to this storage, the node decides alone who belongs to the cluster.
-pub(super) fn is_only_voter_of_system(opened: &Opened, config: &NodeConfig) -> Result<bool, StorageError> {
-    let home = Home {
-        cluster_id: opened.origin.cluster().unwrap_or_default(),
-        cluster: config.cluster.clone(),
-        node_id: config.node_id,
-        partitions: config.partitions,
-    };
-    let ending = Ending::of(opened, &home, PartitionId::system(home.partitions))?;
-    Ok(ending.members.is_alone(home.node_id))
+/// The same for a storage that is open.
+pub(super) fn is_only_voter(opened: &Opened, home: &Home) -> Result<bool, StorageError> {
+    let is_alone = |partition| Ok(Ending::of(opened, home, partition)?.members.is_alone(home.node_id));
+    let alone: Result<Vec<bool>, StorageError> = PartitionId::all(home.partitions).map(is_alone).collect();
+    Ok(alone?.contains(&true))
 }
 
 /// The last log entry of each partition on a stopped node, to find the best of several remaining nodes: as in

@@ -1,9 +1,10 @@
 """Mistakes of operators with the members of a cluster."""
 
 import os
+import shutil
 import subprocess
 
-from nodes import TIMEOUT, Cluster, environment, kapu, poll
+from nodes import LONG_MS, PARTITIONS, TIMEOUT, Cluster, environment, kapu, poll
 
 
 def test_two_removals_at_once_do_not_count_on_each_other(tmp_path):
@@ -16,3 +17,26 @@ def test_two_removals_at_once_do_not_count_on_each_other(tmp_path):
         command = [os.environ["KAPU_BINARY"], *endpoints, "--timeout", "50s", "node", "remove"]
         removals = [subprocess.Popen([*command, node], env=environment()) for node in "12"]
         assert sorted(removal.wait(TIMEOUT) for removal in removals) == [0, 1]
+
+
+def test_the_only_voter_of_a_partition_cannot_overrule_the_members(tmp_path):
+    """Symptom: on a copy from the time when its cluster grew, a node granted a lock twice, and ended the other nodes."""
+    with Cluster(tmp_path, *[["--replication", 1]] * 3) as cluster:
+        node, data, copy = cluster.nodes[0], tmp_path / "1", tmp_path / "copy"
+        # The cluster is founded with three replicas.
+        members = lambda: kapu("partition", "list", "--endpoints", node.address).splitlines()[1 : PARTITIONS + 1]
+        poll(members, lambda lines: "," not in "".join(lines) and any(line.endswith(" 1") for line in lines))
+        node.process.terminate()
+        node.process.wait()
+        node.kill()
+        shutil.copytree(data, copy)
+        cluster.heal()
+        for name in "abcdefghijkl":
+            assert node.post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS).ok
+        node.kill()
+        shutil.rmtree(data)
+        copy.rename(data)
+        node.flags += ["--ignore-refusal"]
+        node.start()
+        node.logs("is suspended")
+        assert "has no effect on other nodes" in node.log.read_text()
