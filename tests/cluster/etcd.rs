@@ -2,13 +2,18 @@
 
 #![expect(clippy::unwrap_used, reason = "the helpers are part of the tests")]
 
+use std::sync::Arc;
+use std::task::Poll;
+
 use bytes::Bytes;
 use etcd_client::{
     Client, Error, LeaseGrantOptions, LeaseTimeToLiveOptions, LockOptions, LockResponse, ProclaimOptions, ResignOptions,
 };
 use http_body_util::{BodyExt as _, Full};
+use kapu::client::proxy::{LeaseId, Proxy};
 use kapu::lock::Outcome;
-use kapu::types::NodeId;
+use kapu::types::{Identity, Info, NodeId, PartitionId};
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tonic::Code;
 use tonic::body::Body;
@@ -352,4 +357,37 @@ async fn replies_have_the_frames_of_etcd() {
         "etcdserver: requested lease not found"
     );
     assert!(refused.into_body().frame().await.is_none());
+}
+
+/// Symptom: a cancelled `Lock` left a session that outlived its lease, or a link that made the keep-alives of its lease
+/// fail at the memory limit.
+#[tokio::test]
+async fn a_call_that_is_cancelled_at_any_step_leaves_no_half_open_session() {
+    let cluster = Cluster::start(1).await;
+    let (own, partitions) = (cluster.client().await, cluster.partitions());
+    let (places, mut names) = (Arc::new(Semaphore::new(1)), NAMES.into_iter().map(name));
+    let proxy = Proxy::new(own.clone(), partitions, Identity::default(), Arc::clone(&places));
+    let elsewhere = names.find(|name| name.partition(partitions) == PartitionId(1)).unwrap();
+    for polls in 1..=12 {
+        let id = LeaseId(polls * u64::from(partitions));
+        proxy.grant_as(id, 600_000).await.unwrap();
+        let (mut call, mut left) = (Box::pin(proxy.lock(id, elsewhere.clone(), Info::default())), polls);
+        std::future::poll_fn(move |context| {
+            left -= 1;
+            match call.as_mut().poll(context).is_ready() || left == 0 {
+                true => Poll::Ready(()),
+                false => Poll::Pending,
+            }
+        })
+        .await;
+        drop(places.acquire().await);
+        let link = own.holder(&format!(".session/0/lease/{id}/1")).await.unwrap();
+        let session = own.holder(&format!(".session/1/lease/{id}")).await.unwrap();
+        assert_eq!(
+            link.map(|link| link.info.to_string()),
+            session.map(|session| session.fencing_token.to_string()),
+            "after {polls} polls"
+        );
+        proxy.revoke(id).await.unwrap();
+    }
 }

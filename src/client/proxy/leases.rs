@@ -15,12 +15,13 @@
 //! is first linked, and then renewed to what is left of the home session. So a concurrent keep-alive finds the link, or
 //! the new session gets its time. Only then is the link ready, and only a session with a ready link takes locks.
 //!
-//! A session whose link is not ready may have missed a keep-alive, if the call that opened it was cancelled. It has had
+//! A session whose link is not ready may have missed a keep-alive, if the node that opened it has failed. It has had
 //! no locks, so the next keep-alive creates it again.
 //!
 //! **No lock outlives a revocation.** A revocation marks the home session, then reads the links. A new session is
 //! linked, and then the mark is read. So at least one of the two closes that session.
 
+mod opening;
 mod records;
 #[cfg(test)]
 mod tests;
@@ -35,11 +36,7 @@ use crate::client::ClientError;
 use crate::limits;
 use crate::lock::{Acquire, Command, HoldId, ListRange, Listed, Outcome, Request};
 use crate::types::{AcquisitionId, FencingToken, Info, Owner, PartitionId, Resource, SESSION_PREFIX, check_ttl};
-use records::{Home, decode_link, encode_link};
-
-/// The ttl of a session that has no link yet. A revocation cannot find such a session, so it must expire soon. Until
-/// then, it blocks a new lease with the same id.
-const UNLINKED_TTL_MS: u64 = 1_000;
+use records::{Home, decode_link};
 
 /// Identifies a lease. Its home partition is this number modulo the number of partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -286,48 +283,6 @@ impl Proxy {
                 .await?;
         }
         Ok(holds)
-    }
-
-    /// Makes sure that the lease has a session with a ready link in `partition`. Returns false if the lease has ended.
-    /// Concurrent calls send the same requests, so each of them can complete the work of another one.
-    async fn open(&self, id: LeaseId, partition: PartitionId) -> Result<bool, ClientError> {
-        let link = Resource::new(&format!("{}/{partition}", self.session(id, self.home(id))))?;
-        if self.linked_token(&link).await?.is_some() {
-            return Ok(true);
-        }
-        let Some(LeaseStatus { home, .. }) = self.lease(id).await? else {
-            return Ok(false);
-        };
-        // A partition that refuses the session gets no link, so it cannot fail the keep-alives.
-        self.create(id, home, partition, UNLINKED_TTL_MS).await?;
-        let wanted = Acquire::new(
-            link.clone(),
-            self.lock_owner(id, home.partition),
-            limits::TTL_MS_MAX,
-            AcquisitionId::default(),
-        );
-        let Some((link_token, left_ms)) = granted(&self.command(Command::Lock(wanted)).await?)? else {
-            self.close_other(id, home, partition).await?;
-            return Ok(false);
-        };
-        let session = self.create(id, home, partition, left_ms).await?;
-        // A revocation may have read the links before this one was added.
-        let is_open = |now: LeaseStatus| now.home.token == home.token && !now.is_closing;
-        if !self.lease(id).await?.is_some_and(is_open) {
-            self.close_other(id, home, partition).await?;
-            return Ok(false);
-        }
-        match self.linked_token(&link).await? {
-            // If the link names another session, that one has ended, and the lease with it.
-            Some(token) => Ok(token == session.token),
-            None => self.set_info(id, link, link_token, encode_link(session.token)).await,
-        }
-    }
-
-    /// The token of the session of a link, if that is ready.
-    async fn linked_token(&self, link: &Resource) -> Result<Option<FencingToken>, ClientError> {
-        let holder = self.client.holder(link.as_str()).await?;
-        Ok(holder.and_then(|holder| decode_link(&holder.info)))
     }
 
     /// Creates the session of a lease in another partition than its home, or renews the one that exists.

@@ -73,16 +73,20 @@ impl Proxy {
 
     /// Counts a place that ends by itself after `lease`.
     pub(super) fn place(&self, give_up: Command, lease: Duration) -> Result<Place, ClientError> {
+        Ok(Place {
+            client: self.client.clone(),
+            give_up: Some((give_up, self.place_permit()?)),
+            lease,
+        })
+    }
+
+    /// Counts towards the limit of places, until the result is dropped.
+    pub(super) fn place_permit(&self) -> Result<OwnedSemaphorePermit, ClientError> {
         let full = |_| {
             let (what, limit) = ("the number of clients that wait at this node", limits::PLACES_KEPT_MAX);
             ClientError::NotNow(Overloaded { what, limit }.to_string())
         };
-        let permit = Arc::clone(&self.places).try_acquire_owned().map_err(full)?;
-        Ok(Place {
-            client: self.client.clone(),
-            give_up: Some((give_up, permit)),
-            lease,
-        })
+        Arc::clone(&self.places).try_acquire_owned().map_err(full)
     }
 
     /// Repeats the request until it has the lock, or its session has ended. Fails if there is no leader for the timeout

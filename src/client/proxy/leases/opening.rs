@@ -1,0 +1,74 @@
+//! Opens the session of a lease in another partition than its home. [`super`] explains the order of the steps.
+
+use tokio::sync::oneshot;
+
+use super::records::{decode_link, encode_link};
+use super::{LeaseId, LeaseStatus, granted};
+use crate::client::ClientError;
+use crate::client::proxy::Proxy;
+use crate::limits;
+use crate::lock::{Acquire, Command};
+use crate::types::{AcquisitionId, FencingToken, PartitionId, Resource};
+
+/// The ttl of a session that has no link yet. A revocation cannot find such a session, so it must expire soon. Until
+/// then, it blocks a new lease with the same id.
+const UNLINKED_TTL_MS: u64 = 1_000;
+
+impl Proxy {
+    /// Makes sure that the lease has a session with a ready link in `partition`. Returns false if the lease has ended.
+    pub(super) async fn open(&self, id: LeaseId, partition: PartitionId) -> Result<bool, ClientError> {
+        let link = Resource::new(&format!("{}/{partition}", self.session(id, self.home(id))))?;
+        if self.linked_token(&link).await?.is_some() {
+            return Ok(true);
+        }
+        // The steps must not end with their caller. They could leave a session that no revocation finds, or a link
+        // whose session the next keep-alive must create. So they run in a task, which counts as a waiter.
+        let (proxy, permit, (sender, result)) = (self.clone(), self.place_permit()?, oneshot::channel());
+        let steps = async move {
+            let is_open = proxy.link_session(id, partition, link).await;
+            drop(permit);
+            // The send fails if the caller has gone.
+            let _ = sender.send(is_open);
+        };
+        self.client.env().spawn.spawn("open a session", Box::pin(steps));
+        let stopped = |_| ClientError::NotNow("this node is stopping".to_owned());
+        result.await.map_err(stopped)?
+    }
+
+    /// Concurrent calls send the same requests, so each of them can complete the work of another one.
+    async fn link_session(&self, id: LeaseId, partition: PartitionId, link: Resource) -> Result<bool, ClientError> {
+        let Some(LeaseStatus { home, .. }) = self.lease(id).await? else {
+            return Ok(false);
+        };
+        // A partition that refuses the session gets no link, so it cannot fail the keep-alives.
+        self.create(id, home, partition, UNLINKED_TTL_MS).await?;
+        let wanted = Acquire::new(
+            link.clone(),
+            self.lock_owner(id, home.partition),
+            limits::TTL_MS_MAX,
+            AcquisitionId::default(),
+        );
+        let Some((link_token, left_ms)) = granted(&self.command(Command::Lock(wanted)).await?)? else {
+            self.close_other(id, home, partition).await?;
+            return Ok(false);
+        };
+        let session = self.create(id, home, partition, left_ms).await?;
+        // A revocation may have read the links before this one was added.
+        let is_open = |now: LeaseStatus| now.home.token == home.token && !now.is_closing;
+        if !self.lease(id).await?.is_some_and(is_open) {
+            self.close_other(id, home, partition).await?;
+            return Ok(false);
+        }
+        match self.linked_token(&link).await? {
+            // If the link names another session, that one has ended, and the lease with it.
+            Some(token) => Ok(token == session.token),
+            None => self.set_info(id, link, link_token, encode_link(session.token)).await,
+        }
+    }
+
+    /// The token of the session of a link, if that is ready.
+    async fn linked_token(&self, link: &Resource) -> Result<Option<FencingToken>, ClientError> {
+        let holder = self.client.holder(link.as_str()).await?;
+        Ok(holder.and_then(|holder| decode_link(&holder.info)))
+    }
+}
