@@ -269,7 +269,8 @@ pub const CLIENT_STREAM_WINDOW_BYTES: u32 = 64 * 1024;
 pub const CLIENT_CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// The maximum number of waiting requests in one pipeline. At the limit, the stream is not read.
 pub const PIPELINE_REQUESTS_MAX: usize = 4 * 1024;
-/// The maximum number of requests in one pipeline that wait for a lock. Above it, they are refused as overloaded.
+/// The maximum number of requests in one pipeline that wait for a lock, and separately for events. Above it, they are
+/// refused as overloaded.
 pub const PIPELINE_WAITERS_MAX: usize = 16 * 1024;
 /// The maximum number of forced releases that a client has not read in one pipeline. It is not told of further ones.
 pub const PIPELINE_NOTICES_MAX: usize = 256;
@@ -281,8 +282,8 @@ pub const FORWARDED_REQUESTS_MAX: usize = 64 * 1024;
 /// leader.
 pub const PLACES_KEPT_MAX: usize = PIPELINE_WAITERS_MAX;
 /// The maximum number of waiting requests of all REST watches at one node. A watch has one in each partition. Above it,
-/// a new watch is refused.
-pub const WATCHED_PARTITIONS_MAX: usize = FORWARDED_REQUESTS_MAX / 2;
+/// a new watch is refused. All of them fit into the pipeline to a leader.
+pub const WATCHED_PARTITIONS_MAX: usize = PIPELINE_WAITERS_MAX;
 /// The maximum number of requests in progress in one stream of Kahuna or etcd. At the limit, the stream is not read.
 pub const STREAM_REQUESTS_MAX: usize = 256;
 /// The maximum number of partitions in which one call renews or ends a lease of etcd at a time. The limit is not shared
