@@ -29,7 +29,7 @@ const BOXED: [&str; 3] = ["kept_alive", "listed", "watched"];
 /// The messages between nodes, which also have a form in JSON, and their fields with bytes.
 const JSON: &str = "Frame Greeting Refusal PartitionMessage Position PreVote PreVoteResponse Vote VoteResponse Append \
     Entry AppendResponse AppendRejected Heartbeat HeartbeatResponse TimeoutNow Snapshot SnapshotRequest SnapshotRows \
-    SnapshotRow SnapshotEnd SnapshotWanted VacateRequest Removed NodeHeartbeat";
+    SnapshotRow SnapshotEnd SnapshotWanted VacateRequest Removed NodeHeartbeat MovedNode";
 const JSON_BYTES: &str =
     "Entry.payload SnapshotRequest.after SnapshotRows.after SnapshotRow.key SnapshotRow.value SnapshotEnd.membership";
 

@@ -35,7 +35,7 @@ macro_rules! regressions {
     };
 }
 
-const REGRESSIONS: [Regression; 11] = regressions![
+const REGRESSIONS: [Regression; 12] = regressions![
     "corrupt_disk_copied" turns on "faults_skipped",
     "last_member_on_old_disk" turns on "faults_skipped",
     "two_members_moved_at_once" turns on "move",
@@ -46,6 +46,7 @@ const REGRESSIONS: [Regression; 11] = regressions![
     "lease_read_from_deposed_leader" turns on "stall_sync",
     "refused_by_a_node_with_an_old_map" turns on "leave",
     "moved_with_old_addresses" turns on "move",
+    "moved_while_the_leader_moved" turns on "move",
     "failed_record_survived" turns on "false_refusal",
 ];
 

@@ -63,6 +63,13 @@ impl MessageSink for Exchange {
         if let Body::NodeHeartbeat(heartbeat) = &message.body {
             self.directory
                 .record(message.from, &heartbeat.led, heartbeat.is_impaired);
+            if let Some((node, address)) = heartbeat
+                .moved
+                .as_ref()
+                .filter(|(node, _)| !self.directory.hears(*node))
+            {
+                self.roster.add_hint(*node, address);
+            }
             self.loops
                 .iter()
                 .for_each(|event_loop| event_loop.deliver(message.from, heartbeat));
@@ -86,11 +93,13 @@ impl Outbound for Exchange {
         }: Heartbeats,
     ) {
         self.directory.record(self.own, &led, disk_hangs);
+        let moved = self.roster.next_moved(|node| self.directory.hears(node));
         let message = |to| {
             let heartbeat = NodeHeartbeat {
                 is_impaired: disk_hangs || !self.directory.hears(to),
                 led: Arc::clone(&led),
                 followed: followed.remove(&to).unwrap_or_default(),
+                moved: moved.clone(),
             };
             (
                 PartitionId(0),

@@ -36,6 +36,10 @@ struct State {
     map: Arc<ClusterMap>,
     /// The last entry that each other node has sent about itself.
     reported: BTreeMap<NodeId, MapNode>,
+    /// The addresses of silent members, as other nodes have passed them on.
+    hints: BTreeMap<NodeId, String>,
+    /// The node of the last result of [`NodeRoster::next_moved`].
+    last_moved: NodeId,
     /// Whether the settings were checked, so that other nodes may be contacted.
     is_connecting: bool,
 }
@@ -49,6 +53,8 @@ impl NodeRoster {
             system: None,
             map: Arc::default(),
             reported: BTreeMap::new(),
+            hints: BTreeMap::new(),
+            last_moved: NodeId(0),
             is_connecting: false,
         };
         let mut others = config.excluded.clone();
@@ -82,6 +88,7 @@ impl NodeRoster {
         if map.revision > state.map.revision {
             state.map = Arc::clone(map);
             state.reported.retain(|node, _| !map.has_forgotten(*node));
+            state.hints.retain(|node, _| map.nodes.contains_key(node));
             self.note_change(&state);
         }
     }
@@ -113,6 +120,36 @@ impl NodeRoster {
         let mut addresses = state.addresses(&self.configured, &self.others);
         addresses.remove(&self.own);
         self.peers.set(&addresses);
+    }
+
+    /// A live member that has sent another address than the one in the cluster map. Several of them take turns.
+    ///
+    /// Heartbeats pass it on. If that member and the leader of the system partition have both moved, each may know only
+    /// the old address of the other, and the map would never get the new one.
+    pub fn next_moved(&self, is_live: impl Fn(NodeId) -> bool) -> Option<(NodeId, String)> {
+        let mut state = self.lock();
+        let mut moved = state.reported.iter().filter(|(node, said)| {
+            let known = state.map.nodes.get(node);
+            known.is_some_and(|known| known.peer_address != said.peer_address) && is_live(**node)
+        });
+        let later = moved.clone().find(|(node, _)| **node > state.last_moved);
+        let (node, address) = later
+            .or_else(|| moved.next())
+            .map(|(node, said)| (*node, said.peer_address.clone()))?;
+        state.last_moved = node;
+        Some((node, address))
+    }
+
+    /// Adds an address at which another node has found a member.
+    pub fn add_hint(&self, node: NodeId, address: &str) {
+        let mut state = self.lock();
+        if state
+            .hints
+            .insert(node, address.to_owned())
+            .is_none_or(|old| old != address)
+        {
+            self.update_connections(&state);
+        }
     }
 
     /// As [`Peers::address`].
@@ -203,6 +240,7 @@ impl Roster for NodeRoster {
             return;
         }
         state.make_room(header.from);
+        state.hints.remove(&header.from);
         state.reported.insert(header.from, header.node.clone());
         self.update_connections(&state);
     }
@@ -239,9 +277,9 @@ impl State {
     }
 
     /// The possible addresses of all nodes, the most likely first: those of members, and of nodes that have contacted
-    /// this node but are not members yet. The address that a node has sent comes before the one in a membership, which
-    /// may be older. The address in the settings (`configured`) comes last. It helps if several nodes have moved and
-    /// cannot find each other. `others` are included even if they are not members.
+    /// this node but are not members yet. The address that a node has sent, and a hint, come before the one in a
+    /// membership, which may be older. The address in the settings (`configured`) comes last. It helps if several nodes
+    /// have moved and cannot find each other. `others` are included even if they are not members.
     fn addresses(
         &self,
         configured: &BTreeMap<NodeId, String>,
@@ -256,7 +294,12 @@ impl State {
         let mut all = BTreeMap::<NodeId, Vec<String>>::new();
         let others = others.iter().filter(|(node, _)| !self.was_removed(**node));
         let mapped = self.map.nodes.iter().map(|(node, known)| (node, &known.peer_address));
-        for (node, address) in reported.chain(of_members).chain(mapped).chain(others) {
+        for (node, address) in reported
+            .chain(&self.hints)
+            .chain(of_members)
+            .chain(mapped)
+            .chain(others)
+        {
             let addresses = all.entry(*node).or_default();
             if !addresses.contains(address) {
                 addresses.push(address.clone());

@@ -208,6 +208,8 @@ pub struct NodeHeartbeat {
     pub led: Arc<[Leadership]>,
     /// The partitions in which the sender follows the receiver, with their terms.
     pub followed: Vec<(PartitionId, Term)>,
+    /// A node with its new peer address, which the cluster map of the sender lacks.
+    pub moved: Option<(NodeId, String)>,
 }
 
 /// What a leader that serves requests says about its partition.

@@ -5,11 +5,12 @@ use super::writer::{Value, append, encode_varint, nested};
 use super::{DecodeError, check_limit};
 use crate::limits;
 use crate::raft::{Leadership, NodeHeartbeat, Position};
-use crate::types::{Index, PartitionId, Term};
+use crate::types::{Index, NodeId, PartitionId, Term};
 
 /// An upper bound for its size: a number takes at most ten bytes.
 pub fn bytes_max(heartbeat: &NodeHeartbeat) -> usize {
-    10 * (6 * heartbeat.led.len() + 2 * heartbeat.followed.len())
+    let moved = heartbeat.moved.as_ref().map_or(0, |(_, address)| 20 + address.len());
+    10 * (6 * heartbeat.led.len() + 2 * heartbeat.followed.len()) + moved
 }
 
 pub fn encode(out: &mut Vec<u8>, heartbeat: &NodeHeartbeat) {
@@ -41,6 +42,10 @@ pub fn encode(out: &mut Vec<u8>, heartbeat: &NodeHeartbeat) {
             encode_varint(term.0, out);
         }
     });
+    if let Some((node, address)) = &heartbeat.moved {
+        let fields = [(1, Value::Varint(node.0)), (2, Value::Bytes(address.as_bytes()))];
+        nested(out, 4, |out| append(out, &fields));
+    }
 }
 
 pub fn decode(mut fields: Fields<'_>) -> Result<NodeHeartbeat, DecodeError> {
@@ -60,10 +65,31 @@ pub fn decode(mut fields: Fields<'_>) -> Result<NodeHeartbeat, DecodeError> {
             1 => heartbeat.led = decode_list(field, led)?.into(),
             2 => heartbeat.followed = decode_list(field, |partition, [term]| (partition, Term(term)))?,
             3 => heartbeat.is_impaired = field.bool()?,
+            4 => heartbeat.moved = Some(decode_moved(field.message()?)?),
             _ => {}
         }
     }
     Ok(heartbeat)
+}
+
+fn decode_moved(mut fields: Fields<'_>) -> Result<(NodeId, String), DecodeError> {
+    let (mut node, mut address) = (0, "");
+    while let Some(field) = fields.read()? {
+        match field.number {
+            1 => node = field.varint()?,
+            2 => address = field.text()?,
+            _ => {}
+        }
+    }
+    if node == 0 || address.is_empty() {
+        return Err(DecodeError::Missing("the id or the address of a moved node"));
+    }
+    check_limit(
+        "the length of an address",
+        address.len() as u64,
+        limits::ADDRESS_BYTES_MAX as u64,
+    )?;
+    Ok((NodeId(node), address.to_owned()))
 }
 
 /// Decodes items that consist of a partition and `N` counters.

@@ -46,10 +46,10 @@ def environment(**variables):
 
 
 def kapu(*arguments, code=0, **variables):
-    """Runs a command, checks its exit code, and returns all its output."""
+    """Runs a command, checks its exit code unless `code` is None, and returns all its output."""
     command = [os.environ["KAPU_BINARY"], *map(str, arguments)]
     ended = subprocess.run(command, env=environment(**variables), capture_output=True, text=True, timeout=TIMEOUT)
-    assert ended.returncode == code, ended
+    assert code in (None, ended.returncode), ended
     return ended.stdout + ended.stderr
 
 

@@ -1,10 +1,11 @@
 """Mistakes of operators with the members of a cluster."""
 
 import os
+import re
 import shutil
 import subprocess
 
-from nodes import LONG_MS, PARTITIONS, TIMEOUT, Cluster, environment, kapu, poll
+from nodes import LONG_MS, PARTITIONS, TIMEOUT, Cluster, environment, free_address, kapu, poll
 
 
 def test_two_removals_at_once_do_not_count_on_each_other(tmp_path):
@@ -40,3 +41,24 @@ def test_the_only_voter_of_a_partition_cannot_overrule_the_members(tmp_path):
         node.start()
         node.logs("is suspended")
         assert "has no effect on other nodes" in node.log.read_text()
+
+
+def test_a_node_that_has_moved_finds_a_leader_that_has_moved_meanwhile(tmp_path):
+    """Symptom: each knew only the old address of the other, and the third node did not pass the new ones on."""
+
+    def move(node):
+        old, node.peer_address = node.peer_address, free_address()
+        node.flags = [str(flag).replace(old, node.peer_address) for flag in node.flags]
+        node.start()
+
+    def listed(what):
+        return kapu(what, "list", "--endpoints", cluster.nodes[1].address, code=None)
+
+    with Cluster(tmp_path, ["--priority", 9], ["--priority", 0], [], partitions=1) as cluster:
+        leader, _, late = cluster.nodes
+        late.kill()
+        leader.kill()
+        move(leader)
+        poll(lambda: leader.peer_address in listed("node") and re.search("system +1 ", listed("partition")))
+        move(late)
+        poll(lambda: late.peer_address in listed("node"))

@@ -456,6 +456,7 @@ fn frame() -> Bytes {
                 is_impaired: true,
                 led: [Leadership::default(); 2].into(),
                 followed: vec![(PartitionId(1), Term(2))],
+                moved: Some((NodeId(3), "node-3:2072".to_owned())),
             }
             .into(),
         ),

@@ -3534,6 +3534,21 @@ pub struct NodeHeartbeat {
     /// Whether the disk of the sender hangs, or the sender gets no heartbeats of the receiver.
     #[prost(bool, tag = "3")]
     pub is_impaired: bool,
+    /// A node that has sent another peer address to the sender than the one in the cluster map. Usually there is none.
+    #[prost(message, optional, tag = "4")]
+    pub moved: ::core::option::Option<MovedNode>,
+}
+#[cfg_attr(
+    feature = "node",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(rename_all = "snake_case")
+)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MovedNode {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(string, tag = "2")]
+    pub peer_address: ::prost::alloc::string::String,
 }
 /// Generated client implementations.
 pub mod raft_service_client {

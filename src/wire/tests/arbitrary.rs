@@ -107,6 +107,7 @@ fn node_heartbeat() -> impl Strategy<Value = NodeHeartbeat> {
     let followed = prop::collection::vec((partition(), counter().prop_map(Term)), 0..4);
     (prop::collection::vec(led, 0..4).prop_map(Arc::from), followed).prop_map(|(led, followed)| NodeHeartbeat {
         is_impaired: followed.is_empty(),
+        moved: (followed.len() == 1).then(|| (NodeId(u64::MAX), "a".repeat(limits::ADDRESS_BYTES_MAX))),
         led,
         followed,
     })
