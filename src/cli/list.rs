@@ -61,10 +61,10 @@ struct Item {
 /// # Errors
 /// [`Failure`] if a partition does not reply.
 pub async fn run(args: ListArgs, client: &Client, output: Output) -> Result<Exit, Failure> {
-    let (hides_sessions, mut has_sessions) = (args.prefix.is_empty(), false);
+    let mut has_sessions = false;
     let range = ListRange {
         waiters: args.waiting,
-        prefix: args.prefix,
+        prefix: args.prefix.clone(),
         after: args.after.map(|name| (name, u64::MAX)),
     };
     let mut list = client.list_range(range).await?;
@@ -73,7 +73,7 @@ pub async fn run(args: ListArgs, client: &Client, output: Output) -> Result<Exit
         more: false,
     };
     while let Some(listed) = list.next().await? {
-        if hides_sessions && listed.resource.as_str().starts_with(SESSION_PREFIX) {
+        if listed.resource.is_hidden_from(&args.prefix) {
             has_sessions = true;
             continue;
         }

@@ -251,8 +251,9 @@ leases are not shown. Locks that are held already are in `kapu list`.")]
   kapu get demo                          # shows the fencing token
   kapu force-release demo --token 7
 
-The owner is told at once, or when it renews its lease. Until its work has stopped, only the fencing
-token protects the resource. So stop the owner first, if you can.")]
+The owner is told at once, or when it renews the lock; a client of etcd is not told.
+Until its work has stopped, only the fencing token protects the resource. So stop the
+owner first, if you can.")]
     ForceRelease(ops::ForceReleaseArgs),
     /// Show all nodes and partitions; exits with 0 if every partition has a leader
     #[command(after_help = "Examples:

@@ -216,7 +216,10 @@ pub async fn force_release(args: ForceReleaseArgs, client: &Client, output: Outp
         ));
     }
     if outcome == Outcome::Unlocked {
-        note("the old holder is told now, or when it renews its lease, and may work until then; stop it if you can");
+        note(
+            "the old holder may still work; stop it if you can. It learns of the release now or when it renews the lock, but never if it uses a \
+             session or a lease of etcd",
+        );
         if let Ok(Some(holder)) = client.holder(args.name.as_str()).await
             && holder.is_lost
         {
@@ -262,6 +265,8 @@ pub async fn unlock(args: UnlockArgs, client: &Client, output: Output) -> Result
         note(describe(&holder));
         if !holder.is_lost && holder.owner.as_bytes() == args.owner.as_bytes() {
             note("the hold belongs to another identity; use its credentials, or `kapu force-release`");
+        } else if !holder.is_lost && holder.owner.to_string() == args.owner.to_string() {
+            note("that owner is not a text, and is shown in hexadecimal; use `kapu force-release`");
         }
     }
     report(&args.name, Some(&args.owner), outcome, output)

@@ -18,7 +18,7 @@ const READER_CHECK: Duration = Duration::from_secs(1);
 /// Arguments of `kapu watch`.
 #[derive(Debug, clap::Args)]
 pub struct WatchArgs {
-    /// Only locks whose names begin with this text
+    /// Only locks whose names begin with this text. Without it, sessions and leases of etcd (.session/) are not shown
     #[arg(default_value = "", hide_default_value = true, value_parser = check_prefix)]
     prefix: String,
     /// Only the lock with exactly this name
@@ -91,7 +91,7 @@ pub async fn run(args: WatchArgs, client: &Client, output: Output) -> Result<Exi
             }
             result => result.map_err(explain)?,
         };
-        if args.exact && event.resource.as_str() != args.prefix {
+        if args.exact && event.resource.as_str() != args.prefix || event.resource.is_hidden_from(&args.prefix) {
             continue;
         }
         if !output.print(&Line::of(event, &watch.position()))? {

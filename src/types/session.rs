@@ -8,6 +8,13 @@ use super::{Identity, Owner, PartitionId, Resource};
 pub const SESSION_PREFIX: &str = ".session/";
 
 impl Resource {
+    /// Whether a list or a watch with this prefix hides the lock from people. A lease of etcd consists of several
+    /// sessions, which would outnumber the other locks. So only a prefix selects them.
+    #[must_use]
+    pub fn is_hidden_from(&self, prefix: &str) -> bool {
+        prefix.is_empty() && self.0.starts_with(SESSION_PREFIX)
+    }
+
     /// The number of the partition, if this is the name of a session.
     pub(super) fn named_partition(&self) -> Option<u32> {
         let (number, _) = self.0.strip_prefix(SESSION_PREFIX)?.split_once('/')?;

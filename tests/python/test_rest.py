@@ -282,3 +282,15 @@ def test_terraform_locks_a_state_and_learns_the_holder(follower, name):
     assert follower.send("UNLOCK", path, json=first).status_code == 200
     assert follower.send("LOCK", path, json=second, params={"ttl_ms": LONG_MS}).status_code == 200
     assert follower.holder(name)["expires_in_ms"] <= LONG_MS
+
+
+def test_only_a_prefix_shows_sessions(tmp_path):
+    """Symptom: 23 of 24 listed locks, and four of five events, were the sessions of etcd's leases."""
+    with Cluster(tmp_path, [], partitions=1) as cluster, watch(cluster.nodes[0]) as events:
+        node = cluster.nodes[0]
+        for name in ".session/0/a", "b":
+            success(lock(node, name, "x"))
+        for prefix, expected in ("", "b"), (".session/", ".session/0/a"):
+            assert [item["resource"] for item in success(node.get("/v1/locks", prefix=prefix))["items"]] == [expected]
+        next(events)
+        assert next(events)["resource"] == "b"

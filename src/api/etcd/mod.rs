@@ -73,7 +73,7 @@ pub fn not_served(path: &str) -> Option<Status> {
     path.starts_with("/etcdserverpb.").then(|| {
         Status::unimplemented(format!(
             "this is kapu, which has no key-value store and no users, and does not serve {path}; it serves etcd's \
-             services Lock, Lease and Election. In place of etcdctl, use `kapu lock`, `kapu elect` and `kapu status`"
+             services Lock, Lease and Election. In place of etcdctl, use `kapu lock`, `kapu elect`, `kapu status` and /readyz"
         ))
     })
 }

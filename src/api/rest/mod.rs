@@ -111,6 +111,9 @@ pub fn wrong_path(path: &str) -> Problem {
         _ if path.starts_with("/v3/") => {
             "it serves etcd's locks, leases and elections only with gRPC. For locks over HTTP, see /openapi.json"
         }
+        _ if path.starts_with("/v1/locks/") => {
+            "Kahuna's calls there are try-lock, try-extend, try-unlock and get-info; /openapi.json describes those of kapu"
+        }
         _ => "/openapi.json describes its calls for locks",
     };
     Problem::new(Kind::WrongPath, format!("kapu does not serve {path}; {advice}"))

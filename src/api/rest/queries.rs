@@ -85,7 +85,7 @@ pub async fn get(Extension(entrance): Node, Params(params): Params<Get>) -> Resu
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct List {
-    /// Only locks whose names begin with this text.
+    /// Only locks whose names begin with this text. Without it, sessions and leases of etcd (`.session/`) are hidden.
     #[serde(default)]
     #[param(max_length = 1024)]
     prefix: String,
@@ -126,6 +126,9 @@ pub async fn list(Extension(entrance): Node, Params(params): Params<List>) -> Re
     while items.len() < PAGE_ITEMS_MAX
         && let Some(item) = list.next().await?
     {
+        if item.resource.is_hidden_from(&params.prefix) {
+            continue;
+        }
         items.push(Item {
             resource: item.resource.to_string(),
             number: item.number,

@@ -21,7 +21,7 @@ use crate::types::check_prefix;
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct Selection {
-    /// Only locks whose names begin with this text.
+    /// Only locks whose names begin with this text. Without it, sessions and leases of etcd (`.session/`) are hidden.
     #[serde(default)]
     #[param(max_length = 1024)]
     prefix: String,
@@ -69,7 +69,7 @@ pub async fn watch(
         }
     };
     let started = event(&watch, serde_json::Map::new()).event("started");
-    let events = stream::iter([started]).chain(stream::unfold(Some(watch), next));
+    let events = stream::iter([started]).chain(stream::unfold(Some(watch), move |watch| next(watch, prefix.clone())));
     let events = events.take_until(entrance.stopped()).map(move |event| {
         // The watch counts until this closure is dropped.
         let _permit = &permit;
@@ -87,9 +87,13 @@ fn too_many(partitions: u32) -> Problem {
 }
 
 /// The next event, and the watch if it continues.
-async fn next(watch: Option<Watch>) -> Option<(Event, Option<Watch>)> {
+async fn next(watch: Option<Watch>, prefix: String) -> Option<(Event, Option<Watch>)> {
     let mut watch = watch?;
-    Some(match watch.next().await {
+    let mut result = watch.next().await;
+    while result.as_ref().is_ok_and(|seen| seen.resource.is_hidden_from(&prefix)) {
+        result = watch.next().await;
+    }
+    Some(match result {
         Ok(seen) => {
             let data = LockEvent {
                 kind: seen.kind.to_string(),
