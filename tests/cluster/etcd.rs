@@ -383,6 +383,8 @@ async fn a_call_that_is_cancelled_at_any_step_leaves_no_half_open_session() {
         drop(places.acquire().await);
         let link = own.holder(&format!(".session/0/lease/{id}/1")).await.unwrap();
         let session = own.holder(&format!(".session/1/lease/{id}")).await.unwrap();
+        // A session without a link does no harm if it ends soon.
+        let session = session.filter(|session| link.is_some() || session.expires_in_ms > 1_000);
         assert_eq!(
             link.map(|link| link.info.to_string()),
             session.map(|session| session.fencing_token.to_string()),
@@ -390,4 +392,24 @@ async fn a_call_that_is_cancelled_at_any_step_leaves_no_half_open_session() {
         );
         proxy.revoke(id).await.unwrap();
     }
+}
+
+/// Symptom: a client that retried one lock in a partition without a leader used up the places of all waiters.
+#[tokio::test]
+async fn a_call_needs_no_place_until_its_partition_has_accepted_the_session() {
+    let cluster = Cluster::start(1).await;
+    let (own, partitions) = (cluster.client().await, cluster.partitions());
+    let proxy = Proxy::new(
+        own.clone(),
+        partitions,
+        Identity::default(),
+        Arc::new(Semaphore::new(0)),
+    );
+    let mut names = NAMES.into_iter().map(name);
+    let elsewhere = names.find(|name| name.partition(partitions) == PartitionId(1)).unwrap();
+    let id = LeaseId(partitions.into());
+    proxy.grant_as(id, 600_000).await.unwrap();
+    must_lock(&own, &name(&format!(".session/1/lease/{id}")), &owner("other"), HELD).await;
+    let error = proxy.lock(id, elsewhere, Info::default()).await.unwrap_err();
+    assert!(error.to_string().contains("an earlier lease"), "{error}");
 }

@@ -3,7 +3,7 @@
 use tokio::sync::oneshot;
 
 use super::records::{decode_link, encode_link};
-use super::{LeaseId, LeaseStatus, granted};
+use super::{LeaseId, LeaseStatus, Session, granted};
 use crate::client::ClientError;
 use crate::client::proxy::Proxy;
 use crate::limits;
@@ -21,11 +21,17 @@ impl Proxy {
         if self.linked_token(&link).await?.is_some() {
             return Ok(true);
         }
-        // The steps must not end with their caller. They could leave a session that no revocation finds, or a link
-        // whose session the next keep-alive must create. So they run in a task, which counts as a waiter.
+        let Some(LeaseStatus { home, .. }) = self.lease(id).await? else {
+            return Ok(false);
+        };
+        // A partition that refuses the session gets no link, so it cannot fail the keep-alives.
+        self.create(id, home, partition, UNLINKED_TTL_MS).await?;
+        // The other steps must not end with their caller. They could leave a session that no revocation finds, or a
+        // link whose session the next keep-alive must create. So they run in a task, which counts as a waiter. Both
+        // partitions have just replied, so few of these tasks wait for a leader.
         let (proxy, permit, (sender, result)) = (self.clone(), self.place_permit()?, oneshot::channel());
         let steps = async move {
-            let is_open = proxy.link_session(id, partition, link).await;
+            let is_open = proxy.link_session(id, home, partition, link).await;
             drop(permit);
             // The send fails if the caller has gone.
             let _ = sender.send(is_open);
@@ -36,12 +42,13 @@ impl Proxy {
     }
 
     /// Concurrent calls send the same requests, so each of them can complete the work of another one.
-    async fn link_session(&self, id: LeaseId, partition: PartitionId, link: Resource) -> Result<bool, ClientError> {
-        let Some(LeaseStatus { home, .. }) = self.lease(id).await? else {
-            return Ok(false);
-        };
-        // A partition that refuses the session gets no link, so it cannot fail the keep-alives.
-        self.create(id, home, partition, UNLINKED_TTL_MS).await?;
+    async fn link_session(
+        &self,
+        id: LeaseId,
+        home: Session,
+        partition: PartitionId,
+        link: Resource,
+    ) -> Result<bool, ClientError> {
         let wanted = Acquire::new(
             link.clone(),
             self.lock_owner(id, home.partition),

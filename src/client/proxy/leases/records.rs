@@ -29,6 +29,8 @@ impl Home {
     pub fn decode(info: &Info) -> Option<Self> {
         match info.as_str() {
             CLOSING => Some(Self::Closing),
+            // Earlier versions have stored this.
+            text if text.ends_with(" closing") => Some(Self::Closing),
             text => check_ttl(text.parse().ok()?).ok().map(|ttl_ms| Self::Open { ttl_ms }),
         }
     }
@@ -53,6 +55,7 @@ mod tests {
         for (text, home) in [("7", Home::Open { ttl_ms: 7 }), ("-", Home::Closing)] {
             assert_eq!((home.encode(), Home::decode(&info(text))), (info(text), Some(home)));
         }
+        assert_eq!(Home::decode(&info("7 closing")), Some(Home::Closing));
         assert_eq!(encode_link(FencingToken(7)), info("7"));
         assert_eq!(decode_link(&info("7")), Some(FencingToken(7)));
         assert_eq!(decode_link(&info("")), None);
