@@ -38,9 +38,17 @@ def test_the_only_voter_of_a_partition_cannot_overrule_the_members(tmp_path):
         shutil.rmtree(data)
         copy.rename(data)
         node.flags += ["--ignore-refusal"]
+        replication = node.flags.index("--replication") + 1
+        node.flags[replication] = 3
         node.start()
         node.logs("is suspended")
         assert "has no effect on other nodes" in node.log.read_text()
+
+        # With one replica, there is no other way to get its partitions back.
+        node.kill()
+        node.flags[replication] = 1
+        cluster.heal()
+        cluster.nodes[1].logs("is accepted because")
 
 
 def test_a_node_that_has_moved_finds_a_leader_that_has_moved_meanwhile(tmp_path):

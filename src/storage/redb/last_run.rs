@@ -52,8 +52,8 @@ impl<'t> LastRun<'t> {
         // A start that fails, or an inspection, writes no blob. The next start then warns again.
         if self.get(LAST_BLOB_OF_COPY)? == Some(last_blob) {
             tracing::warn!(
-                "this data directory is a copy that was made after a clean stop. It is outdated if the node has run since then. A single node then \
-                 repeats fencing tokens: stop it, and run `kapu recover`"
+                "this data directory is a copy that was made after a clean stop. It is outdated if the node has run since then. A single node, or one with \
+                 --replication 1, then repeats fencing tokens: stop it, and use the latest directory or `kapu recover`"
             );
         }
         self.set(IS_RUNNING, Some(1))?;
