@@ -282,7 +282,7 @@ pub const FORWARDED_REQUESTS_MAX: usize = 64 * 1024;
 /// leader.
 pub const PLACES_KEPT_MAX: usize = PIPELINE_WAITERS_MAX;
 /// The maximum number of waiting requests of all REST watches at one node. A watch has one in each partition. Above it,
-/// a new watch is refused. All of them fit into the pipeline to a leader.
+/// a new watch is refused. The pipeline to a leader takes as many; if other watches also use it, some are retried.
 pub const WATCHED_PARTITIONS_MAX: usize = PIPELINE_WAITERS_MAX;
 /// The maximum number of requests in progress in one stream of Kahuna or etcd. At the limit, the stream is not read.
 pub const STREAM_REQUESTS_MAX: usize = 256;

@@ -61,15 +61,19 @@ pub async fn run(args: WatchArgs, client: &Client, output: Output) -> Result<Exi
         "watching from position {}; `kapu list` shows the locks that are held already",
         watch.position()
     ));
-    let mut silent_until = Duration::ZERO;
+    // Hidden events must not start the timer again, because they do not notice that the reader has gone.
+    let (mut silent_until, mut reader_check) = (Duration::ZERO, SystemClock.sleep(READER_CHECK));
     loop {
         let event = tokio::select! {
             biased;
+            () = &mut reader_check => {
+                if !has_reader() {
+                    return Ok(Exit::Yes);
+                }
+                reader_check = SystemClock.sleep(READER_CHECK);
+                continue;
+            }
             event = watch.next() => event,
-            () = SystemClock.sleep(READER_CHECK) => match has_reader() {
-                true => continue,
-                false => return Ok(Exit::Yes),
-            },
         };
         let event = match event {
             Err(ClientError::Compacted) if watch.has_begun() => {

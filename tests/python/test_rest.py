@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -11,7 +12,7 @@ import time
 import pytest
 from kapu.v1 import lock_pb2, lock_pb2_grpc
 
-from nodes import LONG_MS, PARTITIONS, ROOT, TIMEOUT, Cluster, poll
+from nodes import LONG_MS, PARTITIONS, ROOT, TIMEOUT, Cluster, environment, poll
 
 
 def success(reply):
@@ -294,3 +295,14 @@ def test_only_a_prefix_shows_sessions(tmp_path):
             assert [item["resource"] for item in success(node.get("/v1/locks", prefix=prefix))["items"]] == [expected]
         next(events)
         assert next(events)["resource"] == "b"
+
+
+def test_the_command_watch_ends_without_a_reader_while_it_hides_events(follower, name):
+    command = [os.environ["KAPU_BINARY"], "watch", "--endpoints", follower.address]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment()) as watcher:
+        watcher.stdout.close()
+        try:
+            poll(lambda: (lock(follower, f".session/0/{name}", "a", ttl_ms=1), watcher.poll())[1] is not None)
+        finally:
+            watcher.kill()
+    assert watcher.returncode == 0
