@@ -254,6 +254,9 @@ impl Inbound {
     /// Checks the sender, and observes its clock. Messages are accepted even if the clock is too far ahead: Raft
     /// depends on terms and indexes, and leases on log time, so no guarantee depends on wall clocks.
     fn check_sender_and_clock(&self, header: &FrameHeader) -> Result<Acceptance, RefusalReason> {
+        // Once this node has accepted an outdated disk, it refuses the latest one. The partitions of an only voter
+        // would then be lost.
+        let overrules = header.overrules && !self.roster.is_only_voter(header.from);
         let mut state = self.lock();
         if !state.peers.contains_key(&header.from) {
             let forgotten = state.make_room(&*self.roster);
@@ -267,7 +270,7 @@ impl Inbound {
                 },
             );
         }
-        let acceptance = state.check_sender(header, self.hybrid.monotonic())?;
+        let acceptance = state.check_sender(header, overrules, self.hybrid.monotonic())?;
         state.note_clock(header.from, header.hlc, self.hybrid.observe(header.hlc));
         Ok(acceptance)
     }
@@ -366,14 +369,19 @@ impl State {
     }
 
     /// Compares the sender with the known peer, and records the time `now` of its frame.
-    fn check_sender(&mut self, header: &FrameHeader, now: Duration) -> Result<Acceptance, RefusalReason> {
+    fn check_sender(
+        &mut self,
+        header: &FrameHeader,
+        overrules: bool,
+        now: Duration,
+    ) -> Result<Acceptance, RefusalReason> {
         let (from, life) = (header.from, life_of(header));
         let known = self.peers.entry(from).or_default();
         let latest = known.pending.or(known.durable);
         if let Some(mut latest) = latest {
             latest.commits = latest.commits.max(known.commits);
             match compare(latest, life, &header.earlier) {
-                Err(reason) if header.overrules => {
+                Err(reason) if overrules => {
                     tracing::warn!(peer = %from, ?reason, "the disk of a peer is accepted because the peer was started with --ignore-refusal");
                 }
                 result => result?,

@@ -75,25 +75,21 @@ pub async fn other_members(env: &Env) -> Result<BTreeMap<NodeId, String>, Recove
 }
 
 /// Whether the node on the data directory of `env` is the only voter of some partition. A start on a copy asks this.
-pub(super) async fn is_only_voter(env: &Env) -> Result<bool, StorageError> {
+pub(super) async fn inspect_only_voter(env: &Env) -> Result<bool, StorageError> {
     let (_, Some(home)) = storage::prepare(env)? else {
         return Ok(false);
     };
     let opened = inspect(env, &home)?;
-    let partitions = with_one_voter(&opened, &home);
+    let result = is_only_voter(&opened, &home);
     close(opened).await;
-    Ok(!partitions?.is_empty())
+    result
 }
 
-/// The partitions of which the node is the only voter, according to this storage.
-pub(super) fn with_one_voter(opened: &Opened, home: &Home) -> Result<Vec<PartitionId>, StorageError> {
-    let mut partitions = Vec::new();
-    for partition in PartitionId::all(home.partitions) {
-        if Ending::of(opened, home, partition)?.members.is_alone(home.node_id) {
-            partitions.push(partition);
-        }
-    }
-    Ok(partitions)
+/// The same for a storage that is open.
+pub(super) fn is_only_voter(opened: &Opened, home: &Home) -> Result<bool, StorageError> {
+    let is_alone = |partition| Ok(Ending::of(opened, home, partition)?.members.is_alone(home.node_id));
+    let alone: Result<Vec<bool>, StorageError> = PartitionId::all(home.partitions).map(is_alone).collect();
+    Ok(alone?.contains(&true))
 }
 
 /// The last log entry of each partition on a stopped node, to find the best of several remaining nodes: as in

@@ -223,6 +223,10 @@ impl Roster for NodeRoster {
         self.members().keys().eq([&self.own])
     }
 
+    fn is_only_voter(&self, node: NodeId) -> bool {
+        self.map().placements.iter().any(|placement| placement.voters == [node])
+    }
+
     fn succeeds(&self, cluster: ClusterId) -> bool {
         self.lock().map.predecessors.contains(&cluster)
     }

@@ -21,7 +21,7 @@ use crate::node::handle::Inner;
 use crate::node::join::map_node;
 use crate::node::map::{self, OnMap};
 use crate::node::partitions::ActorStart;
-use crate::node::recovery::{is_only_voter, with_one_voter};
+use crate::node::recovery::{inspect_only_voter, is_only_voter};
 use crate::node::roster::NodeRoster;
 use crate::node::{Node, NodeFailure, NodeHandle, Running, StartError, checks, housekeeping, ticker};
 use crate::partition::actor::{OnFailure, OnMembers};
@@ -244,7 +244,7 @@ async fn open_storage(
     let open = |options| storage::open_with(env, &identity, Arc::clone(&on_failure), options);
     match open(options) {
         // Other voters know how many commits this node has made, and refuse a copy that lacks some.
-        Err(StorageError::Copied { directory }) if !is_only_voter(env).await? => {
+        Err(StorageError::Copied { directory }) if !inspect_only_voter(env).await? => {
             tracing::warn!(
                 "{directory} is a copy of a data directory whose node was running or had crashed. The other nodes check that it is complete. If \
                  they run on such copies, too, locks may be lost and fencing tokens may repeat: then stop them, and start each with --first-token N, \
@@ -278,14 +278,13 @@ fn may_overrule(config: &NodeConfig, opened: &storage::Opened) -> Result<bool, S
         node_id: config.node_id,
         partitions: config.partitions,
     };
-    // The only voter of a partition leads it without an election. If the partition has other voters by now, its
-    // outdated log would make them exit. With one replica it has none, and no other node could take its place.
-    let may_have_grown =
-        |partition: &PartitionId| config.replication != Some(1) || *partition == PartitionId::system(home.partitions);
-    if config.ignore_refusal && with_one_voter(opened, &home)?.iter().any(may_have_grown) {
+    // The only voter of a partition leads it without an election. If the partition has grown or moved since, the node
+    // would be its second leader, and would grant the same locks.
+    if config.ignore_refusal && is_only_voter(opened, &home)? {
         tracing::warn!(
             "--ignore-refusal has no effect on other nodes, because this node is the only voter of a partition in this data directory. If \
-             other nodes refuse it, start it on its latest data directory, or replace it"
+             other nodes refuse it, start it on its latest data directory. If that is lost, replace the node; with --replication 1, see \
+             `kapu recover --help`"
         );
         return Ok(false);
     }

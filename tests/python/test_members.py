@@ -5,7 +5,9 @@ import re
 import shutil
 import subprocess
 
-from nodes import LONG_MS, PARTITIONS, TIMEOUT, Cluster, environment, free_address, kapu, poll
+import pytest
+
+from nodes import PARTITIONS, TIMEOUT, Cluster, environment, free_address, kapu, poll
 
 
 def test_two_removals_at_once_do_not_count_on_each_other(tmp_path):
@@ -20,35 +22,42 @@ def test_two_removals_at_once_do_not_count_on_each_other(tmp_path):
         assert sorted(removal.wait(TIMEOUT) for removal in removals) == [0, 1]
 
 
-def test_the_only_voter_of_a_partition_cannot_overrule_the_members(tmp_path):
-    """Symptom: on a copy from the time when its cluster grew, a node granted a lock twice, and ended the other nodes."""
-    with Cluster(tmp_path, *[["--replication", 1]] * 3) as cluster:
-        node, data, copy = cluster.nodes[0], tmp_path / "1", tmp_path / "copy"
-        # The cluster is founded with three replicas.
-        members = lambda: kapu("partition", "list", "--endpoints", node.address).splitlines()[1 : PARTITIONS + 1]
-        poll(members, lambda lines: "," not in "".join(lines) and any(line.endswith(" 1") for line in lines))
+def restart_with_replication(cluster, replication):
+    """Returns when each partition has that number of members, and node 1 is in one of them."""
+    cluster.kill()
+    for node in cluster.nodes:
+        node.flags[node.flags.index("--replication") + 1] = replication
+    cluster.heal()
+
+    def members():
+        lines = kapu("partition", "list", "--endpoints", cluster.addresses[0], code=None).splitlines()
+        return [line.split(maxsplit=3)[3].split(", ") for line in lines if line[0].isdigit() and "  " in line]
+
+    poll(members, lambda lists: [len(one) for one in lists] == [replication] * PARTITIONS and "1" in sum(lists, []))
+
+
+@pytest.mark.parametrize(("in_copy", "now"), [(1, 3), (3, 1)])
+def test_the_only_voter_of_a_partition_cannot_overrule_the_members(tmp_path, in_copy, now):
+    """Symptoms: the node granted a lock twice and ended the others; or they refused its latest disk afterwards."""
+    with Cluster(tmp_path, *[["--replication", 3]] * 3) as cluster:
+        node, data, copy, latest = cluster.nodes[0], tmp_path / "1", tmp_path / "copy", tmp_path / "latest"
+        restart_with_replication(cluster, in_copy)
         node.process.terminate()
         node.process.wait()
-        node.kill()
         shutil.copytree(data, copy)
-        cluster.heal()
-        for name in "abcdefghijkl":
-            assert node.post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS).ok
+        restart_with_replication(cluster, now)
+        node.kill()
+        data.rename(latest)
+        copy.rename(data)
+        node.flags.append("--ignore-refusal")
+        node.start()
+        assert node.process.wait(TIMEOUT) == 78
+
         node.kill()
         shutil.rmtree(data)
-        copy.rename(data)
-        node.flags += ["--ignore-refusal"]
-        replication = node.flags.index("--replication") + 1
-        node.flags[replication] = 3
-        node.start()
-        node.logs("is suspended")
-        assert "has no effect on other nodes" in node.log.read_text()
-
-        # With one replica, there is no other way to get its partitions back.
-        node.kill()
-        node.flags[replication] = 1
+        latest.rename(data)
+        node.flags.pop()
         cluster.heal()
-        cluster.nodes[1].logs("is accepted because")
 
 
 def test_a_node_that_has_moved_finds_a_leader_that_has_moved_meanwhile(tmp_path):

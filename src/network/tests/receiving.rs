@@ -24,6 +24,10 @@ impl Roster for Removed {
         false
     }
 
+    fn is_only_voter(&self, _: NodeId) -> bool {
+        false
+    }
+
     fn was_removed(&self, node: NodeId) -> bool {
         self.0.contains(&node)
     }
