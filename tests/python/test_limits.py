@@ -56,7 +56,8 @@ def test_a_session_gets_a_lock_from_the_line_with_its_own_lease(node):
 
 def test_a_lease_of_etcd_is_revoked_at_the_memory_limit(tmp_path):
     """Symptom: leaked leases filled a cluster, and none of them could be revoked, because that needed some bytes."""
-    with Cluster(tmp_path, ["--state-bytes-max", 2**20], partitions=2) as cluster, cluster.nodes[0].channel() as channel:
+    flags = ["--state-bytes-max", 2**20]
+    with Cluster(tmp_path, flags, partitions=2) as cluster, cluster.nodes[0].channel() as channel:
         node, leases = cluster.nodes[0], lease_pb2_grpc.LeaseStub(channel)
         lease = leases.LeaseGrant(lease_pb2.LeaseGrantRequest(TTL=600), timeout=TIMEOUT).ID
         token = lock(node, "last").json()["fencing_token"]

@@ -1,10 +1,10 @@
 //! Sends replies in the same HTTP/2 frames as etcd.
 //!
 //! gRPC allows other forms, but the Erlang client `eetcd` reads the frames itself:
-//! - It expects one message in each data frame. With two keep-alives in one, it stops to renew the lease.
+//! - It expects one message in each data frame. With two keep-alives in one, it stops renewing the lease.
 //! - It expects the trailer `grpc-message` also after a success. Without that, a candidate never learns that it leads.
 //! - It does not decode that trailer, so spaces must not be escaped.
-//! - It expects the headers of `Observe` together with the first message. That call waits for it.
+//! - It expects the headers of `Observe` together with the first message. [`super::election`] does that.
 
 use axum::body::Body;
 use axum::response::Response;
