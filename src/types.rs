@@ -123,6 +123,14 @@ impl Permits {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u64);
 
+impl ClusterId {
+    /// This id, or `None` if it is zero.
+    #[must_use]
+    pub const fn known(self) -> Option<Self> {
+        if self.0 == 0 { None } else { Some(self) }
+    }
+}
+
 /// A text with the ids of several nodes, such as `1, 3`.
 #[must_use]
 pub fn list_nodes<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {

@@ -16,7 +16,7 @@ use crate::client::Client;
 use crate::config::LogEngine;
 use crate::limits;
 use crate::status::PartitionStatus;
-use crate::types::{ClusterId, NodeId};
+use crate::types::NodeId;
 
 /// Arguments of `kapu status`.
 #[derive(Debug, clap::Args)]
@@ -91,8 +91,8 @@ fn node_warnings(view: &ClusterView) -> Vec<String> {
 #[derive(Debug, Serialize)]
 struct Page {
     cluster: String,
-    /// 16 hexadecimal digits.
-    cluster_id: String,
+    /// 16 hexadecimal digits; `None` until the cluster is founded.
+    cluster_id: Option<String>,
     map_revision: u64,
     feature_level: u32,
     partitions: usize,
@@ -164,7 +164,7 @@ impl Page {
         let newest = newest.cloned().unwrap_or_default();
         Self {
             cluster: newest.cluster,
-            cluster_id: newest.cluster_id.to_string(),
+            cluster_id: newest.cluster_id.known().map(|id| id.to_string()),
             map_revision: newest.map_revision,
             feature_level: newest.level.0,
             partitions: view.partitions().len(),
@@ -346,24 +346,21 @@ fn number(number: Option<u64>) -> String {
 
 impl Report for Page {
     fn text(&self) -> String {
-        let leaders = format!(
-            "cluster {}: {} of {} partitions have a leader\ncluster id {}, revision {} of the cluster map, feature level {}, replication {}",
-            self.cluster,
-            self.partitions_led,
-            self.partitions,
-            self.cluster_id,
-            self.map_revision,
-            self.feature_level,
-            self.replication
-        );
+        let leaders = match &self.cluster_id {
+            None => "no cluster is founded yet".to_owned(),
+            Some(id) => format!(
+                "cluster {}: {} of {} partitions have a leader\n\
+                 cluster id {id}, revision {} of the cluster map, feature level {}, replication {}",
+                self.cluster,
+                self.partitions_led,
+                self.partitions,
+                self.map_revision,
+                self.feature_level,
+                self.replication
+            ),
+        };
         let warnings = self.warnings();
         let gap = if warnings.is_empty() { "" } else { "\n" };
-        let is_founded = self.cluster_id != ClusterId::default().to_string();
-        let leaders = if is_founded {
-            leaders
-        } else {
-            "no cluster is founded yet".to_owned()
-        };
         let (nodes, partitions) = (self.node_table(), self.partition_table());
         format!("{leaders}\n\n{nodes}{partitions}{gap}{warnings}")
     }
@@ -424,6 +421,19 @@ Leases do not depend on wall clocks, but the times in this output do.
         assert!(
             text.contains("\n3 (drained)  h3:1") && text.contains("\n2            h2:1"),
             "{text}"
+        );
+    }
+
+    /// Symptom: a script asked a node in its first moment, and took sixteen zeros for the id of the cluster.
+    #[test]
+    fn a_cluster_that_is_not_founded_has_no_id() {
+        let mut one = status(1, &[(Role::Follower, 0)]);
+        one.cluster_id = ClusterId::default();
+        let page = Page::of(&ClusterView::of(vec![("h1:1".into(), Ok(one))]));
+        assert!(page.text().starts_with("no cluster is founded yet\n"));
+        assert_eq!(
+            serde_json::to_value(page).unwrap()["cluster_id"],
+            serde_json::Value::Null
         );
     }
 

@@ -279,7 +279,7 @@ impl Watch {
         let cluster = match answer.as_ref().map(|answer| &answer.outcome) {
             Ok(Outcome::Compacted { next }) => Some(next.cluster),
             // The new cluster may lack this partition.
-            Err(_) => Some(self.client.request_cluster_id()).filter(|cluster| *cluster != ClusterId::default()),
+            Err(_) => self.client.request_cluster_id().known(),
             Ok(_) => None,
         };
         self.is_replaced |= self.after[&partition]

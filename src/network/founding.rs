@@ -242,7 +242,7 @@ impl Founding {
             Received::New(_, greeting) => Some(greeting.pledge),
             Received::Member(..) => None,
         });
-        pledges.filter(|pledge| *pledge != ClusterId::default())
+        pledges.filter_map(ClusterId::known)
     }
 
     /// Whether all founders are pledged to `founded`, or one of them is already a member.

@@ -166,7 +166,7 @@ impl Gate {
     pub fn promised(&self) -> Option<ClusterId> {
         let said = self.0.said.borrow();
         let pledge = said.greeting.as_ref().map_or(said.cluster, |greeting| greeting.pledge);
-        Some(pledge).filter(|cluster| *cluster != ClusterId::default())
+        pledge.known()
     }
 
     /// The cluster that the node belongs to; zero if none.

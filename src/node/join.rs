@@ -99,7 +99,7 @@ async fn find_members(
     let cluster = cluster.with_timeout(LOOK_MAX);
     let answers = cluster.status().await;
     let known = || answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
-    let clusters: Vec<_> = known().map(|status| status.cluster_id).filter(|id| id.0 > 0).collect();
+    let clusters: Vec<_> = known().filter_map(|status| status.cluster_id.known()).collect();
     let members = known().filter(|status| status.cluster_id == home.cluster_id);
     let newest = members.max_by_key(|status| status.map_revision);
     let others = newest.iter().flat_map(|status| &status.nodes);

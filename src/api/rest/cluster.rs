@@ -11,8 +11,8 @@ use crate::status::NodeInfo;
 pub struct Status {
     /// The name of the cluster.
     cluster: String,
-    /// The value for the header `kapu-cluster`.
-    cluster_id: String,
+    /// The value for the header `kapu-cluster`; null until the cluster is founded.
+    cluster_id: Option<String>,
     /// The node that has replied.
     node: u64,
     /// Why this node is not ready, if it is not.
@@ -40,7 +40,7 @@ pub async fn status(Extension(entrance): Node) -> Json<Status> {
     Json(Status {
         not_ready: entrance.not_ready(),
         cluster: status.cluster,
-        cluster_id: status.cluster_id.to_string(),
+        cluster_id: status.cluster_id.known().map(|id| id.to_string()),
         node: status.node_id.0,
         nodes: status.nodes.into_iter().map(member).collect(),
         leaders: status
