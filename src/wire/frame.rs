@@ -12,7 +12,7 @@ use super::message::{counter, decode_message, encode_message};
 use super::placement::{decode_replication, decode_zone, encode_replication};
 use super::reader::Fields;
 use super::writer::nested;
-use super::{DecodeError, check_limit, pb};
+use super::{DecodeError, check_limit, decode_address, pb};
 use crate::hlc::Hlc;
 use crate::limits;
 use crate::map::MapNode;
@@ -201,7 +201,6 @@ fn decode_header(bytes: &[u8]) -> Result<FrameHeader, DecodeError> {
         sequence: 0,
         hlc: Hlc(0),
     };
-    let (mut client_address, mut peer_address) = ("", "");
     let mut fields = Fields::of(bytes);
     while let Some(field) = fields.read()? {
         match field.number {
@@ -211,9 +210,9 @@ fn decode_header(bytes: &[u8]) -> Result<FrameHeader, DecodeError> {
             4 => header.node.storage_id = StorageId(field.fixed64()?),
             5 => header.node.incarnation = Incarnation(counter("an incarnation", field)?),
             6 => header.sequence = counter("a sequence number", field)?,
-            7 => client_address = field.text()?,
+            7 => header.node.client_address = decode_address(field)?,
             10 => header.earlier = decode_lives(field.bytes()?)?,
-            11 => peer_address = field.text()?,
+            11 => header.node.peer_address = decode_address(field)?,
             9 => header.hlc = Hlc(field.fixed64()?),
             12 => header.cluster_id = ClusterId(field.fixed64()?),
             16 => header.commits = counter("a number of commits", field)?,
@@ -243,12 +242,6 @@ fn decode_header(bytes: &[u8]) -> Result<FrameHeader, DecodeError> {
             "the frame has a cluster id and a greeting, or neither",
         ));
     }
-    for address in [client_address, peer_address] {
-        let length = address.len() as u64;
-        check_limit("the length of an address", length, limits::ADDRESS_BYTES_MAX as u64)?;
-    }
-    client_address.clone_into(&mut header.node.client_address);
-    peer_address.clone_into(&mut header.node.peer_address);
     Ok(header)
 }
 

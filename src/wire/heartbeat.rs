@@ -2,7 +2,7 @@
 
 use super::reader::{Field, Fields};
 use super::writer::{Value, append, encode_varint, nested};
-use super::{DecodeError, check_limit};
+use super::{DecodeError, check_limit, decode_address};
 use crate::limits;
 use crate::raft::{Leadership, NodeHeartbeat, Position};
 use crate::types::{Index, NodeId, PartitionId, Term};
@@ -73,23 +73,18 @@ pub fn decode(mut fields: Fields<'_>) -> Result<NodeHeartbeat, DecodeError> {
 }
 
 fn decode_moved(mut fields: Fields<'_>) -> Result<(NodeId, String), DecodeError> {
-    let (mut node, mut address) = (0, "");
+    let (mut node, mut address) = (0, String::new());
     while let Some(field) = fields.read()? {
         match field.number {
             1 => node = field.varint()?,
-            2 => address = field.text()?,
+            2 => address = decode_address(field)?,
             _ => {}
         }
     }
     if node == 0 || address.is_empty() {
         return Err(DecodeError::Missing("the id or the address of a moved node"));
     }
-    check_limit(
-        "the length of an address",
-        address.len() as u64,
-        limits::ADDRESS_BYTES_MAX as u64,
-    )?;
-    Ok((NodeId(node), address.to_owned()))
+    Ok((NodeId(node), address))
 }
 
 /// Decodes items that consist of a partition and `N` counters.

@@ -11,7 +11,7 @@ use prost::Message as _;
 use super::message::decode_partition;
 use super::placement::{self, decode_replication, decode_zone, encode_replication};
 use super::reader::{Field, Fields};
-use super::{DecodeError, check_limit, pb};
+use super::{DecodeError, check_limit, decode_address, pb};
 use crate::limits;
 use crate::map::{ClusterMap, GivenIds, MapCommand, MapNode};
 use crate::types::{ClusterId, FeatureLevel, Incarnation, NodeId, StorageId};
@@ -275,8 +275,8 @@ fn decode_node(mut fields: Fields<'_>) -> Result<(NodeId, MapNode, u64), DecodeE
                 let incarnation = check_limit("an incarnation", field.varint()?, limits::COUNTER_MAX)?;
                 node.incarnation = Incarnation(incarnation);
             }
-            4 => node.client_address = address(field)?,
-            5 => node.peer_address = address(field)?,
+            4 => node.client_address = decode_address(field)?,
+            5 => node.peer_address = decode_address(field)?,
             6 => {
                 let priority = check_limit("the priority of a node", field.varint()?, u8::MAX.into())?;
                 node.priority = u8::try_from(priority).expect("checked against its limit");
@@ -306,16 +306,8 @@ fn decode_range(mut fields: Fields<'_>) -> Result<(NodeId, NodeId), DecodeError>
     Ok((first, last))
 }
 
-fn address(field: Field<'_>) -> Result<String, DecodeError> {
-    let text = field.text()?;
-    let limit = limits::ADDRESS_BYTES_MAX as u64;
-    check_limit("the length of an address", text.len() as u64, limit)?;
-    Ok(text.to_owned())
-}
-
 fn cluster(field: Field<'_>) -> Result<Option<ClusterId>, DecodeError> {
-    let id = field.fixed64()?;
-    Ok((id != 0).then_some(ClusterId(id)))
+    Ok(ClusterId(field.fixed64()?).known())
 }
 
 fn partitions(field: Field<'_>) -> Result<u32, DecodeError> {

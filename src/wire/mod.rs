@@ -81,6 +81,12 @@ pub enum DecodeError {
     InvalidInput(#[from] InvalidInput),
 }
 
+fn decode_address(field: reader::Field<'_>) -> Result<String, DecodeError> {
+    let (text, limit) = (field.text()?, crate::limits::ADDRESS_BYTES_MAX as u64);
+    check_limit("the length of an address", text.len() as u64, limit)?;
+    Ok(text.to_owned())
+}
+
 /// Checks that `value` is at most `limit`.
 fn check_limit(what: &'static str, value: u64, limit: u64) -> Result<u64, DecodeError> {
     if value <= limit {
