@@ -256,7 +256,7 @@ impl Inbound {
     fn check_sender_and_clock(&self, header: &FrameHeader) -> Result<Acceptance, RefusalReason> {
         // Once this node has accepted an outdated disk, it refuses the latest one. The partitions of an only voter
         // would then be lost.
-        let overrules = header.overrules && !self.roster.is_only_voter(header.from);
+        let overrules = || header.overrules && !self.roster.is_only_voter(header.from);
         let mut state = self.lock();
         if !state.peers.contains_key(&header.from) {
             let forgotten = state.make_room(&*self.roster);
@@ -372,7 +372,7 @@ impl State {
     fn check_sender(
         &mut self,
         header: &FrameHeader,
-        overrules: bool,
+        overrules: impl Fn() -> bool,
         now: Duration,
     ) -> Result<Acceptance, RefusalReason> {
         let (from, life) = (header.from, life_of(header));
@@ -381,7 +381,7 @@ impl State {
         if let Some(mut latest) = latest {
             latest.commits = latest.commits.max(known.commits);
             match compare(latest, life, &header.earlier) {
-                Err(reason) if overrules => {
+                Err(reason) if overrules() => {
                     tracing::warn!(peer = %from, ?reason, "the disk of a peer is accepted because the peer was started with --ignore-refusal");
                 }
                 result => result?,
