@@ -65,11 +65,38 @@ def test_the_shell_example_works(follower):
     assert follower.holder("deploy") is None
 
 
-def test_the_python_example_of_the_documentation_works(follower, capsys):
-    example = re.search(r"```python\n(.*?)```", (ROOT / "REST.md").read_text(), re.DOTALL)[1]
-    exec(example.replace("http://127.0.0.1:2070", follower.url), {})
-    assert "switch with the token" in capsys.readouterr().out
+def run_python_examples(node):
+    """Returns what the examples define."""
+    defined = {}
+    for example in re.findall(r"```python\n(.*?)```", (ROOT / "REST.md").read_text(), re.DOTALL):
+        exec(example.replace("http://127.0.0.1:2070", node.url), defined)
+    return defined
+
+
+def test_the_python_examples_of_the_documentation_work(follower, capsys):
+    run_python_examples(follower)
+    printed = capsys.readouterr().out
+    assert "switch with the token" in printed and "write with the token" in printed
     assert follower.holder("deploy") is None
+
+
+def test_the_example_with_a_thread_renews_its_lease(follower, name):
+    with run_python_examples(follower)["lock"](name, ttl_ms=10_000) as (_, is_held):
+        poll(lambda: follower.holder(name), lambda holder: holder["held_for_ms"] + holder["expires_in_ms"] > 12_000)
+        assert is_held()
+    assert not is_held() and follower.holder(name) is None
+
+
+def test_the_example_with_a_thread_notices_a_forced_release_and_the_end_of_its_lease(follower, name):
+    example = run_python_examples(follower)
+    example["now"] = lambda: 0
+    with example["lock"](name, ttl_ms=4000) as (token, is_held):
+        follower.post("/v1/force-release", resource=name, fencing_token=token)
+        poll(lambda: not is_held())
+    with example["lock"](name, ttl_ms=LONG_MS) as (_, is_held):
+        assert is_held()
+        example["now"] = lambda: LONG_MS / 1000 + TIMEOUT
+        assert not is_held()
 
 
 def test_a_lock_is_taken_extended_described_and_freed(follower, name):
