@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "the helpers are part of the tests")]
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -11,6 +12,7 @@ use etcd_client::{
 };
 use http_body_util::{BodyExt as _, Full};
 use kapu::client::proxy::{LeaseId, Proxy};
+use kapu::limits;
 use kapu::lock::Outcome;
 use kapu::types::{Identity, Info, NodeId, PartitionId};
 use tokio::sync::Semaphore;
@@ -23,7 +25,7 @@ use tower::ServiceExt as _;
 use crate::harness::Cluster;
 use crate::ledger::HELD;
 use crate::process::until;
-use crate::requests::{get, holder, must_lock, name, owner};
+use crate::requests::{get, holder, must_lock, name, owner, try_lock};
 
 /// Names in all partitions.
 const NAMES: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
@@ -359,6 +361,18 @@ async fn replies_have_the_frames_of_etcd() {
     assert!(refused.into_body().frame().await.is_none());
 }
 
+/// Polls a call at most that many times. Returns whether it has ended.
+async fn advance(mut call: impl Future + Unpin, mut polls: u64) -> bool {
+    std::future::poll_fn(|context| {
+        polls -= 1;
+        match Pin::new(&mut call).poll(context) {
+            Poll::Pending if polls > 0 => Poll::Pending,
+            result => Poll::Ready(result.is_ready()),
+        }
+    })
+    .await
+}
+
 /// Symptom: a cancelled `Lock` left a session that outlived its lease, or a link that made the keep-alives of its lease
 /// fail at the memory limit.
 #[tokio::test]
@@ -371,15 +385,7 @@ async fn a_call_that_is_cancelled_at_any_step_leaves_no_half_open_session() {
     for polls in 1..=12 {
         let id = LeaseId(polls * u64::from(partitions));
         proxy.grant_as(id, 600_000).await.unwrap();
-        let (mut call, mut left) = (Box::pin(proxy.lock(id, elsewhere.clone(), Info::default())), polls);
-        std::future::poll_fn(move |context| {
-            left -= 1;
-            match call.as_mut().poll(context).is_ready() || left == 0 {
-                true => Poll::Ready(()),
-                false => Poll::Pending,
-            }
-        })
-        .await;
+        advance(Box::pin(proxy.lock(id, elsewhere.clone(), Info::default())), polls).await;
         drop(places.acquire().await);
         let link = own.holder(&format!(".session/0/lease/{id}/1")).await.unwrap();
         let session = own.holder(&format!(".session/1/lease/{id}")).await.unwrap();
@@ -412,4 +418,58 @@ async fn a_call_needs_no_place_until_its_partition_has_accepted_the_session() {
     must_lock(&own, &name(&format!(".session/1/lease/{id}")), &owner("other"), HELD).await;
     let error = proxy.lock(id, elsewhere, Info::default()).await.unwrap_err();
     assert!(error.to_string().contains("an earlier lease"), "{error}");
+}
+
+/// Symptom: a keep-alive created a session again that a revocation had just closed. A delayed `Lock` then got its lock,
+/// and held it for the whole ttl.
+#[tokio::test]
+async fn a_keep_alive_that_a_revocation_overtakes_at_any_step_leaves_no_session() {
+    let cluster = Cluster::start(1).await;
+    let (own, partitions) = (cluster.client().await, cluster.partitions());
+    let proxy = Proxy::new(
+        own.clone(),
+        partitions,
+        Identity::default(),
+        Arc::new(Semaphore::new(1)),
+    );
+    let mut ids = (1..).map(|number| LeaseId(number * u64::from(partitions)));
+    // The node that opens the session is still at work, or it has failed and the session has expired.
+    for (has_session, polls_after) in [(true, 1), (true, u64::MAX), (false, u64::MAX)] {
+        for (polls, id) in (1..=12).zip(&mut ids) {
+            proxy.grant_as(id, 600_000).await.unwrap();
+            let (home, session) = (format!(".session/0/lease/{id}"), format!(".session/1/lease/{id}"));
+            must_lock(&own, &name(&format!("{home}/1")), &owner(&home), HELD).await;
+            if has_session {
+                proxy.keep_alive(id).await.unwrap();
+                assert!(own.holder(&session).await.unwrap().is_some());
+            }
+            let mut call = Box::pin(proxy.keep_alive(id));
+            let is_done = advance(&mut call, polls).await;
+            proxy.revoke(id).await.unwrap();
+            if !is_done {
+                advance(&mut call, polls_after).await;
+            }
+            // Unlike a read, a command comes after those that the keep-alive has sent.
+            let outcome = own.request(try_lock(&name(&session), &owner("other"), HELD)).await;
+            let is_free = matches!(outcome, Ok(Outcome::Locked { .. }));
+            assert!(is_free, "after {polls} and {polls_after} polls: {outcome:?}");
+        }
+    }
+}
+
+/// Symptom: cancelled calls to a partition without a leader took all places of the node, each for ten minutes.
+#[tokio::test]
+async fn a_partition_without_a_leader_takes_only_a_part_of_the_places() {
+    let mut cluster = Cluster::start(1).await;
+    let (own, partitions) = (cluster.client().await, cluster.partitions());
+    let kept = limits::PLACES_KEPT_MAX - limits::PLACES_UNCHECKED_MAX;
+    let places = Arc::new(Semaphore::new(kept + 2));
+    let proxy = Proxy::new(own, partitions, Identity::default(), Arc::clone(&places));
+    let id = LeaseId(name("a").partition(partitions).0.into());
+    proxy.grant_as(id, 600_000).await.unwrap();
+    cluster.kill(NodeId(1));
+    for _ in 0..5 {
+        advance(Box::pin(proxy.lock(id, name("a"), Info::default())), 1).await;
+    }
+    assert_eq!(places.available_permits(), kept);
 }

@@ -19,7 +19,8 @@
 //! no locks, so the next keep-alive creates it again.
 //!
 //! **No lock outlives a revocation.** A revocation marks the home session, then reads the links. A new session is
-//! linked, and then the mark is read. So at least one of the two closes that session.
+//! linked and created, and then the mark is read. So at least one of the two closes that session. If the second one
+//! fails just before it reads the mark, the session ends only with its ttl.
 
 mod opening;
 mod records;
@@ -79,6 +80,13 @@ pub struct LeaseStatus {
 struct Session {
     partition: PartitionId,
     token: FencingToken,
+}
+
+impl Session {
+    /// The acquisition of all other sessions of the lease, if this is its home session.
+    const fn acquisition(self) -> AcquisitionId {
+        AcquisitionId(self.token.0)
+    }
 }
 
 /// The links of a lease.
@@ -174,12 +182,10 @@ impl Proxy {
         }
         let mut links = self.links(id, home).await?;
         if let Some(Links { unready, .. }) = links.take_if(|links| !links.unready.is_empty()) {
-            try_join_limited(
-                unready
-                    .iter()
-                    .map(|partition| self.create(id, home, *partition, ttl_ms)),
-            )
-            .await?;
+            let renewed = unready.iter().map(|other| self.renew_unready(id, home, *other, ttl_ms));
+            if try_join_limited(renewed).await?.contains(&false) {
+                return self.close_all(id, home).await.map(|()| None);
+            }
             // One of them may have become ready meanwhile, with a session that has ended since.
             links = self.links(id, home).await?;
         }
@@ -208,6 +214,11 @@ impl Proxy {
         let partition = resource.partition(self.partitions);
         if partition != self.home(id) && !self.open(id, partition).await? {
             return Ok(None);
+        }
+        // A cancelled call keeps its place until the partition replies. So if many places are taken, a partition must
+        // show that it has a leader.
+        if self.places.available_permits() <= limits::PLACES_KEPT_MAX - limits::PLACES_UNCHECKED_MAX {
+            self.client.holder(self.session(id, partition).as_str()).await?;
         }
         let (owner, acquisition) = (self.lock_owner(id, partition), self.client.new_acquisition());
         // The lease of the session replaces the ttl.
@@ -285,29 +296,6 @@ impl Proxy {
         Ok(holds)
     }
 
-    /// Creates the session of a lease in another partition than its home, or renews the one that exists.
-    async fn create(
-        &self,
-        id: LeaseId,
-        home: Session,
-        partition: PartitionId,
-        ttl_ms: u64,
-    ) -> Result<Session, ClientError> {
-        let (ttl_ms, acquisition) = (valid_ttl(ttl_ms), AcquisitionId(home.token.0));
-        let wanted = Acquire::new(
-            self.session(id, partition),
-            id.session_owner(partition),
-            ttl_ms,
-            acquisition,
-        );
-        match granted(&self.command(Command::Lock(wanted)).await?)? {
-            Some((token, _)) => Ok(Session { partition, token }),
-            None => Err(ClientError::NotNow(format!(
-                "an earlier lease with the id {id} has not ended in all partitions yet"
-            ))),
-        }
-    }
-
     /// The links of `home`. `None` if it has ended, because its links have ended with it.
     async fn links(&self, id: LeaseId, home: Session) -> Result<Option<Links>, ClientError> {
         let (mut links, mut found) = (Links::default(), Vec::new());
@@ -336,11 +324,22 @@ impl Proxy {
 
     /// Returns false if the session has ended.
     async fn renew(&self, id: LeaseId, session: Session, ttl_ms: u64) -> Result<bool, ClientError> {
+        self.extend(id, session.partition, HoldId::Token(session.token), ttl_ms)
+            .await
+    }
+
+    async fn extend(
+        &self,
+        id: LeaseId,
+        partition: PartitionId,
+        hold: HoldId,
+        ttl_ms: u64,
+    ) -> Result<bool, ClientError> {
         let extend = Command::Extend {
-            resource: self.session(id, session.partition),
-            owner: id.session_owner(session.partition),
+            resource: self.session(id, partition),
+            owner: id.session_owner(partition),
             ttl_ms: valid_ttl(ttl_ms),
-            hold: HoldId::Token(session.token),
+            hold,
             is_final: false,
         };
         Ok(matches!(self.command(extend).await?, Outcome::Extended { .. }))
@@ -365,8 +364,7 @@ impl Proxy {
     }
 
     async fn close_other(&self, id: LeaseId, home: Session, partition: PartitionId) -> Result<(), ClientError> {
-        self.close(id, partition, HoldId::Acquisition(AcquisitionId(home.token.0)))
-            .await
+        self.close(id, partition, HoldId::Acquisition(home.acquisition())).await
     }
 
     async fn close(&self, id: LeaseId, partition: PartitionId, hold: HoldId) -> Result<(), ClientError> {

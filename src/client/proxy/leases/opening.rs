@@ -3,11 +3,11 @@
 use tokio::sync::oneshot;
 
 use super::records::{decode_link, encode_link};
-use super::{LeaseId, LeaseStatus, Session, granted};
+use super::{LeaseId, LeaseStatus, Session, granted, valid_ttl};
 use crate::client::ClientError;
 use crate::client::proxy::Proxy;
 use crate::limits;
-use crate::lock::{Acquire, Command};
+use crate::lock::{Acquire, Command, HoldId};
 use crate::types::{AcquisitionId, FencingToken, PartitionId, Resource};
 
 /// The ttl of a session that has no link yet. A revocation cannot find such a session, so it must expire soon. Until
@@ -59,18 +59,77 @@ impl Proxy {
             self.close_other(id, home, partition).await?;
             return Ok(false);
         };
-        let session = self.create(id, home, partition, left_ms).await?;
-        // A revocation may have read the links before this one was added.
-        let is_open = |now: LeaseStatus| now.home.token == home.token && !now.is_closing;
-        if !self.lease(id).await?.is_some_and(is_open) {
-            self.close_other(id, home, partition).await?;
+        let Some(session) = self.create_linked(id, home, partition, left_ms).await? else {
             return Ok(false);
-        }
+        };
         match self.linked_token(&link).await? {
             // If the link names another session, that one has ended, and the lease with it.
             Some(token) => Ok(token == session.token),
             None => self.set_info(id, link, link_token, encode_link(session.token)).await,
         }
+    }
+
+    /// Renews the session of a link that is not ready, or creates it again. Returns false if the lease has ended.
+    pub(super) async fn renew_unready(
+        &self,
+        id: LeaseId,
+        home: Session,
+        partition: PartitionId,
+        ttl_ms: u64,
+    ) -> Result<bool, ClientError> {
+        // A keep-alive is often cancelled for a revocation. Unlike `create`, this cannot bring back what that closes.
+        if self
+            .extend(id, partition, HoldId::Acquisition(home.acquisition()), ttl_ms)
+            .await?
+        {
+            return Ok(true);
+        }
+        Ok(self.is_open(id, home).await? && self.create_linked(id, home, partition, ttl_ms).await?.is_some())
+    }
+
+    /// Creates the session of a link. `None` if the lease has ended.
+    async fn create_linked(
+        &self,
+        id: LeaseId,
+        home: Session,
+        partition: PartitionId,
+        ttl_ms: u64,
+    ) -> Result<Option<Session>, ClientError> {
+        let session = self.create(id, home, partition, ttl_ms).await?;
+        // A revocation may have missed the link, or may have passed this partition already.
+        if !self.is_open(id, home).await? {
+            return self.close_other(id, home, partition).await.map(|()| None);
+        }
+        Ok(Some(session))
+    }
+
+    /// Creates the session of a lease in another partition than its home, or renews the one that exists.
+    async fn create(
+        &self,
+        id: LeaseId,
+        home: Session,
+        partition: PartitionId,
+        ttl_ms: u64,
+    ) -> Result<Session, ClientError> {
+        let (ttl_ms, acquisition) = (valid_ttl(ttl_ms), home.acquisition());
+        let wanted = Acquire::new(
+            self.session(id, partition),
+            id.session_owner(partition),
+            ttl_ms,
+            acquisition,
+        );
+        match granted(&self.command(Command::Lock(wanted)).await?)? {
+            Some((token, _)) => Ok(Session { partition, token }),
+            None => Err(ClientError::NotNow(format!(
+                "an earlier lease with the id {id} has not ended in all partitions yet"
+            ))),
+        }
+    }
+
+    /// Whether the lease still has this home session, and no revocation has marked it.
+    async fn is_open(&self, id: LeaseId, home: Session) -> Result<bool, ClientError> {
+        let is_open = |now: LeaseStatus| now.home.token == home.token && !now.is_closing;
+        Ok(self.lease(id).await?.is_some_and(is_open))
     }
 
     /// The token of the session of a link, if that is ready.
