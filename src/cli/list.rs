@@ -75,6 +75,7 @@ pub async fn run(args: ListArgs, client: &Client, output: Output) -> Result<Exit
     while let Some(listed) = list.next().await? {
         if listed.resource.is_hidden_from(&args.prefix) {
             has_sessions = true;
+            list.skip_sessions();
             continue;
         }
         let last = page.items.last();

@@ -192,6 +192,13 @@ pub struct ListRange {
     pub after: Option<(Resource, u64)>,
 }
 
+impl ListRange {
+    /// Continues after the sessions, which may be millions, unless the range is there already.
+    pub fn skip_sessions(&mut self) {
+        self.after = self.after.take().max(Some((Resource::after_sessions(), 0)));
+    }
+}
+
 /// A request for the events of the locks in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchRequest {

@@ -15,6 +15,11 @@ impl Resource {
         prefix.is_empty() && self.0.starts_with(SESSION_PREFIX)
     }
 
+    /// A name that comes after those of all usual sessions, and before all later names.
+    pub(crate) fn after_sessions() -> Self {
+        Self::new(&format!("{SESSION_PREFIX}{}", char::MAX)).expect("the name is short")
+    }
+
     /// The number of the partition, if this is the name of a session.
     pub(super) fn named_partition(&self) -> Option<u32> {
         let (number, _) = self.0.strip_prefix(SESSION_PREFIX)?.split_once('/')?;

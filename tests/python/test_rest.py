@@ -320,8 +320,21 @@ def test_only_a_prefix_shows_sessions(tmp_path):
             success(lock(node, name, "x"))
         for prefix, expected in ("", "b"), (".session/", ".session/0/a"):
             assert [item["resource"] for item in success(node.get("/v1/locks", prefix=prefix))["items"]] == [expected]
+            assert [row["resource"] for row in success(node.get("/page/locks", prefix=prefix))["held"]] == [expected]
         next(events)
         assert next(events)["resource"] == "b"
+
+
+def test_a_list_skips_many_sessions_and_nothing_else(tmp_path):
+    """Symptom: with 100,000 leases, the web page showed only sessions, and each list read all of them."""
+    names = [".a", ".session", ".session0", "b"]
+    with Cluster(tmp_path, [], partitions=2) as cluster:
+        node = cluster.nodes[0]
+        # They fill more parts of a list than the page reads.
+        for name in [f".session/0/{number:01000}" for number in range(100)] + names:
+            success(lock(node, name, "x"))
+        for path, key in ("/v1/locks", "items"), ("/page/locks", "held"):
+            assert [item["resource"] for item in success(node.get(path))[key]] == names
 
 
 def test_the_command_watch_ends_without_a_reader_while_it_hides_events(follower, name):

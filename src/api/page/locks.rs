@@ -218,7 +218,9 @@ impl<'a> Reader<'a> {
         let mut sample = Sample::default();
         for _ in 0..WEB_LIST_PARTS_MAX {
             let items = self.part(partition, range.clone()).await?;
+            let is_hidden = |item: &Listed| item.resource.is_hidden_from(&range.prefix);
             let locks = items.chunk_by(|a, b| a.resource == b.resource);
+            let locks = locks.filter(|items| !is_hidden(&items[0]));
             let found = |items: &[Listed]| {
                 Some((
                     items.iter().find(|item| contains(item, text))?.clone(),
@@ -232,6 +234,9 @@ impl<'a> Reader<'a> {
             }
             // Skips the rest of the last lock, so that one long line cannot hide the other locks.
             range.after = items.last().map(|item| (item.resource.clone(), u64::MAX));
+            if items.last().is_some_and(is_hidden) {
+                range.skip_sessions();
+            }
         }
         Ok(sample)
     }

@@ -75,7 +75,9 @@ function openWatch(prefix) {
   return source;
 }
 
-const isRecorded = (name) => watch.hasStarted && name.startsWith(watch.prefix);
+/** Only a prefix selects sessions. */
+const isWatched = (name) => (watch.prefix ? name.startsWith(watch.prefix) : !name.startsWith(".session/"));
+const isRecorded = (name) => watch.hasStarted && isWatched(name);
 
 function coverage(name) {
   if (isRecorded(name)) return `This tab has recorded all events since ${time(watch.since)}.`;

@@ -127,6 +127,7 @@ pub async fn list(Extension(entrance): Node, Params(params): Params<List>) -> Re
         && let Some(item) = list.next().await?
     {
         if item.resource.is_hidden_from(&params.prefix) {
+            list.skip_sessions();
             continue;
         }
         items.push(Item {

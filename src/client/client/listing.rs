@@ -152,6 +152,12 @@ impl List {
         let first = first.min_by(|a, b| a.items[0].resource.cmp(&b.items[0].resource));
         Ok(first.and_then(|part| part.items.pop_front()))
     }
+
+    /// Requests no further parts with sessions. Call it only after [`List::next`] has returned a session.
+    #[doc(hidden)]
+    pub fn skip_sessions(&mut self) {
+        self.parts.iter_mut().for_each(|part| part.range.skip_sessions());
+    }
 }
 
 impl Part {
