@@ -58,6 +58,13 @@ impl Placement {
         !self.incoming.is_empty() || !self.outgoing.is_empty()
     }
 
+    /// Whether `node` is the only voter, will be, or may still be.
+    #[must_use]
+    pub fn may_depend_on(&self, node: NodeId) -> bool {
+        let staying = self.voters.iter().filter(|voter| !self.incoming.contains(voter));
+        self.voters == [node] || staying.chain(&self.outgoing).eq([&node])
+    }
+
     /// Whether `node` has a vote, may have one, or will get one.
     #[must_use]
     pub fn contains(&self, node: NodeId) -> bool {

@@ -306,3 +306,21 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_partition_may_depend_on_one_node_until_its_move_is_confirmed() {
+    let depended_on = |voters: &[u64], incoming: &[u64], outgoing: &[u64]| {
+        let placement = Placement {
+            voters: voters.iter().copied().map(NodeId).collect(),
+            incoming: incoming.iter().copied().map(NodeId).collect(),
+            outgoing: outgoing.iter().copied().map(NodeId).collect(),
+            revision: 0,
+        };
+        Vec::from_iter((1..=3).filter(|node| placement.may_depend_on(NodeId(*node))))
+    };
+    assert_eq!(depended_on(&[1], &[], &[]), [1]);
+    assert_eq!(depended_on(&[1, 2, 3], &[], &[]), [0; 0]);
+    assert_eq!(depended_on(&[1, 2, 3], &[2, 3], &[]), [1], "it grows");
+    assert_eq!(depended_on(&[2], &[2], &[1]), [1, 2], "it moves");
+    assert_eq!(depended_on(&[3], &[], &[1, 2]), [3], "it shrinks");
+}

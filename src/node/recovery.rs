@@ -257,7 +257,7 @@ async fn close(opened: Opened) {
 }
 
 /// The cluster map after all entries of the log, committed or not.
-fn newest_map(opened: &Opened, system: PartitionId) -> Result<ClusterMap, StorageError> {
+pub(super) fn newest_map(opened: &Opened, system: PartitionId) -> Result<ClusterMap, StorageError> {
     let mut map = ClusterMap::default();
     let mut restore = |key: &[u8], row: &[u8]| decode_row(&mut map, key, row).map_err(|error| error.to_string());
     let applied = opened.state.load(system, &mut restore)?.mark.applied;

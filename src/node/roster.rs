@@ -25,6 +25,8 @@ pub struct NodeRoster {
     configured: BTreeMap<NodeId, String>,
     /// Nodes to connect to although no log contains them yet.
     others: BTreeMap<NodeId, String>,
+    /// The map at the end of the log, when this node started. Frames may arrive before that log is applied.
+    logged_map: ClusterMap,
     peers: Peers,
     failure: FailureCell,
     state: Mutex<State>,
@@ -48,7 +50,7 @@ impl NodeRoster {
     /// A roster for the node with these settings. It updates the connections of `peers`, and sets `failure` when the
     /// node was removed.
     #[must_use]
-    pub fn new(config: &NodeConfig, peers: Peers, failure: FailureCell) -> Self {
+    pub fn new(config: &NodeConfig, logged_map: ClusterMap, peers: Peers, failure: FailureCell) -> Self {
         let state = State {
             system: None,
             map: Arc::default(),
@@ -63,6 +65,7 @@ impl NodeRoster {
             own: config.node_id,
             configured: config.voters.clone(),
             others,
+            logged_map,
             peers,
             failure,
             state: Mutex::new(state),
@@ -143,6 +146,10 @@ impl NodeRoster {
     /// Adds an address at which another node has found a member.
     pub fn add_hint(&self, node: NodeId, address: &str) {
         let mut state = self.lock();
+        // The other node may not know yet of a removal.
+        if state.was_removed(node) {
+            return;
+        }
         if state
             .hints
             .insert(node, address.to_owned())
@@ -224,7 +231,9 @@ impl Roster for NodeRoster {
     }
 
     fn is_only_voter(&self, node: NodeId) -> bool {
-        self.map().placements.iter().any(|placement| placement.voters == [node])
+        let applied = self.map();
+        let newest = std::cmp::max_by_key(&self.logged_map, &*applied, |map| map.revision);
+        newest.placements.iter().any(|placement| placement.may_depend_on(node))
     }
 
     fn succeeds(&self, cluster: ClusterId) -> bool {

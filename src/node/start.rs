@@ -21,7 +21,7 @@ use crate::node::handle::Inner;
 use crate::node::join::map_node;
 use crate::node::map::{self, OnMap};
 use crate::node::partitions::ActorStart;
-use crate::node::recovery::{inspect_only_voter, is_only_voter};
+use crate::node::recovery::{inspect_only_voter, is_only_voter, newest_map};
 use crate::node::roster::NodeRoster;
 use crate::node::{Node, NodeFailure, NodeHandle, Running, StartError, checks, housekeeping, ticker};
 use crate::partition::actor::{OnFailure, OnMembers};
@@ -66,15 +66,13 @@ impl NodeBuilder {
         let opened = open_storage(&env, &config, self.storage, &failure).await?;
         let own = own_node(&config, &opened)?;
         let gate = gate(&config, &opened, &failure);
+        let logged_map = newest_map(&opened, PartitionId::system(config.partitions))?;
         let (stop, stopped) = watch::channel(false);
         let hybrid = Arc::new(SharedHybridClock::new(Arc::clone(&env.clock)));
         let known = KnownPeers::new(opened.peers, opened.remember, &gate, &hybrid);
         let peers = Peers::new(&env, &own, &gate, &hybrid);
-        let (exchange, inboxes) = Exchange::new(
-            &config,
-            env.event_loops,
-            NodeRoster::new(&config, peers, failure.clone()),
-        );
+        let roster = NodeRoster::new(&config, logged_map, peers, failure.clone());
+        let (exchange, inboxes) = Exchange::new(&config, env.event_loops, roster);
         let (roster, mailboxes) = (Arc::clone(&exchange.roster), Arc::clone(&exchange.mailboxes));
         let on_map = on_map(&exchange, &known.remember, config.level, failure.clone());
         let machines = map::with_map(self.machines, mailboxes.system(), on_map);
@@ -283,8 +281,8 @@ fn may_overrule(config: &NodeConfig, opened: &storage::Opened) -> Result<bool, S
     if config.ignore_refusal && is_only_voter(opened, &home)? {
         tracing::warn!(
             "--ignore-refusal has no effect on other nodes, because this node is the only voter of a partition in this data directory. If \
-             other nodes refuse it, start it on its latest data directory. If that is lost, replace the node; with --replication 1, see \
-             `kapu recover --help`"
+             other nodes refuse it, start it on its latest data directory. If this is the latest one, or if that is lost, see \
+             \"An only voter is refused\" in OPERATIONS.md"
         );
         return Ok(false);
     }

@@ -8,6 +8,7 @@ use crate::map::ClusterMap;
 use crate::network::describe_unconfirmed;
 use crate::node::NodeHandle;
 use crate::node::handle::Inner;
+use crate::raft::Role;
 use crate::status::{Findings, NodeInfo, NodeStatus, PartitionStatus};
 use crate::storage::PeerLife;
 use crate::types::{ClusterId, NodeId, PartitionId, list_nodes};
@@ -198,6 +199,13 @@ impl NodeHandle {
     #[must_use]
     pub fn status(&self) -> NodeStatus {
         let partitions = self.0.partitions.iter().map(|view| match view.status() {
+            // An only voter stays the leader of its partition, but serves nothing.
+            status if status.role == Role::Leader && self.0.is_suspended() => PartitionStatus {
+                role: Role::Follower,
+                leader: None,
+                followers: Arc::default(),
+                ..status
+            },
             status if status.has_state() => status,
             PartitionStatus { partition, .. } => PartitionStatus {
                 partition,

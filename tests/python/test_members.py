@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from nodes import PARTITIONS, TIMEOUT, Cluster, environment, free_address, kapu, poll
+from nodes import LONG_MS, PARTITIONS, TIMEOUT, Cluster, environment, free_address, kapu, poll
 
 
 def test_two_removals_at_once_do_not_count_on_each_other(tmp_path):
@@ -36,9 +36,12 @@ def restart_with_replication(cluster, replication):
     poll(members, lambda lists: [len(one) for one in lists] == [replication] * PARTITIONS and "1" in sum(lists, []))
 
 
-@pytest.mark.parametrize(("in_copy", "now"), [(1, 3), (3, 1)])
-def test_the_only_voter_of_a_partition_cannot_overrule_the_members(tmp_path, in_copy, now):
-    """Symptoms: the node granted a lock twice and ended the others; or they refused its latest disk afterwards."""
+@pytest.mark.parametrize(("in_copy", "now", "all_crash"), [(1, 3, False), (3, 1, False), (3, 1, True)])
+def test_the_only_voter_of_a_partition_cannot_overrule_the_members(tmp_path, in_copy, now, all_crash):
+    """Symptoms: the node granted a lock twice and ended the others; or they refused its latest disk afterwards.
+
+    After a crash, the others have the new placements only in their logs.
+    """
     with Cluster(tmp_path, *[["--replication", 3]] * 3) as cluster:
         node, data, copy, latest = cluster.nodes[0], tmp_path / "1", tmp_path / "copy", tmp_path / "latest"
         restart_with_replication(cluster, in_copy)
@@ -46,11 +49,12 @@ def test_the_only_voter_of_a_partition_cannot_overrule_the_members(tmp_path, in_
         node.process.wait()
         shutil.copytree(data, copy)
         restart_with_replication(cluster, now)
-        node.kill()
+        (cluster if all_crash else node).kill()
         data.rename(latest)
         copy.rename(data)
         node.flags.append("--ignore-refusal")
-        node.start()
+        for each in cluster.nodes:
+            each.start()
         assert node.process.wait(TIMEOUT) == 78
 
         node.kill()
@@ -79,3 +83,55 @@ def test_a_node_that_has_moved_finds_a_leader_that_has_moved_meanwhile(tmp_path)
         poll(lambda: leader.peer_address in listed("node") and re.search("system +1 ", listed("partition")))
         move(late)
         poll(lambda: late.peer_address in listed("node"))
+
+
+def test_an_only_voter_returns_after_a_peer_has_accepted_its_copy(tmp_path):
+    """The steps of OPERATIONS.md. Symptom: no advice led back, and `kapu status` found a leader for each partition."""
+
+    def elect(*nodes):
+        """The election in the system partition shows that the two nodes have accepted each other."""
+        for node in nodes:
+            node.start()
+        poll(lambda: run("partition", "list", at=one), lambda said: re.search(r"(?m)^system +\d", said))
+
+    def members():
+        """Those of each partition that has a leader, except the system partition."""
+        lines = run("partition", "list", at=two).splitlines()
+        return [line.split(maxsplit=3)[3] for line in lines if line[0].isdigit()]
+
+    def run(*arguments, at, code=None):
+        return kapu(*arguments, "--endpoints", at.address, code=code)
+
+    with Cluster(tmp_path, *[["--replication", 3]] * 3) as cluster:
+        (one, two, three), data, copy, latest = cluster.nodes, tmp_path / "1", tmp_path / "copy", tmp_path / "latest"
+        restart_with_replication(cluster, 1)
+        tokens = {name: two.post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS).json() for name in "abcdefgh"}
+        elsewhere = PARTITIONS - poll(members, lambda now: len(now) == PARTITIONS).count("1")
+        one.process.terminate()
+        one.process.wait()
+        cluster.kill()
+        shutil.copytree(data, copy)
+        elect(one, two)
+        cluster.kill()
+        data.rename(latest)
+        copy.rename(data)
+        elect(one, three)
+        cluster.kill()
+        shutil.rmtree(data)
+        latest.rename(data)
+        for node in cluster.nodes:
+            node.start()
+        one.logs("this node is suspended")
+        poll(lambda: run("partition", "list", at=two), lambda said: re.search(r"(?m)^system +\d", said))
+        assert "4 of 4 partitions" not in run("status", at=two, code=1)
+        poll(lambda: run("node", "drain", 3, "--timeout", "1s", at=two), lambda said: "draining continues" in said)
+        poll(members, lambda now: now == ["2"] * elsewhere)
+        three.kill()
+        one.kill()
+        one.flags.append("--ignore-refusal")
+        elect(one)
+        cluster.nodes.remove(three)
+        cluster.heal()
+        run("node", "remove", 3, "--timeout", "50s", at=two, code=0)
+        for name, granted in tokens.items():
+            assert two.holder(name)["fencing_token"] == granted["fencing_token"]
