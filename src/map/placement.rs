@@ -62,7 +62,7 @@ impl Placement {
     #[must_use]
     pub fn may_depend_on(&self, node: NodeId) -> bool {
         let staying = self.voters.iter().filter(|voter| !self.incoming.contains(voter));
-        self.voters == [node] || staying.chain(&self.outgoing).eq([&node])
+        self.voters.len() == 1 && self.contains(node) || staying.chain(&self.outgoing).eq([&node])
     }
 
     /// Whether `node` has a vote, may have one, or will get one.

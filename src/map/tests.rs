@@ -322,5 +322,5 @@ fn a_partition_may_depend_on_one_node_until_its_move_is_confirmed() {
     assert_eq!(depended_on(&[1, 2, 3], &[], &[]), [0; 0]);
     assert_eq!(depended_on(&[1, 2, 3], &[2, 3], &[]), [1], "it grows");
     assert_eq!(depended_on(&[2], &[2], &[1]), [1, 2], "it moves");
-    assert_eq!(depended_on(&[3], &[], &[1, 2]), [3], "it shrinks");
+    assert_eq!(depended_on(&[3], &[3], &[1, 2]), [1, 2, 3], "its move was redirected");
 }

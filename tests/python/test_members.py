@@ -85,53 +85,44 @@ def test_a_node_that_has_moved_finds_a_leader_that_has_moved_meanwhile(tmp_path)
         poll(lambda: late.peer_address in listed("node"))
 
 
-def test_an_only_voter_returns_after_a_peer_has_accepted_its_copy(tmp_path):
+def test_a_recovery_skips_the_tokens_of_a_copy_that_a_peer_has_accepted(tmp_path):
     """The steps of OPERATIONS.md. Symptom: no advice led back, and `kapu status` found a leader for each partition."""
 
-    def elect(*nodes):
+    def run_with(other):
         """The election in the system partition shows that the two nodes have accepted each other."""
-        for node in nodes:
-            node.start()
-        poll(lambda: run("partition", "list", at=one), lambda said: re.search(r"(?m)^system +\d", said))
+        one.start()
+        other.start()
+        listed = ["partition", "list", "--endpoints", one.address]
+        poll(lambda: re.search(r"(?m)^system +\d", kapu(*listed, code=None)))
 
-    def members():
-        """Those of each partition that has a leader, except the system partition."""
-        lines = run("partition", "list", at=two).splitlines()
-        return [line.split(maxsplit=3)[3] for line in lines if line[0].isdigit()]
-
-    def run(*arguments, at, code=None):
-        return kapu(*arguments, "--endpoints", at.address, code=code)
+    def token(partition, name):
+        reply = one.post("/v1/lock", resource=f".session/{partition}/{name}", owner="a", ttl_ms=LONG_MS, wait_ms=LONG_MS)
+        return reply.json()["fencing_token"]
 
     with Cluster(tmp_path, *[["--replication", 3]] * 3) as cluster:
         (one, two, three), data, copy, latest = cluster.nodes, tmp_path / "1", tmp_path / "copy", tmp_path / "latest"
         restart_with_replication(cluster, 1)
-        tokens = {name: two.post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS).json() for name in "abcdefgh"}
-        elsewhere = PARTITIONS - poll(members, lambda now: len(now) == PARTITIONS).count("1")
+        own = poll(lambda: one.status()["leaders"], lambda leaders: 1 in leaders).index(1)
         one.process.terminate()
         one.process.wait()
         cluster.kill()
         shutil.copytree(data, copy)
-        elect(one, two)
+        run_with(two)
         cluster.kill()
         data.rename(latest)
         copy.rename(data)
-        elect(one, three)
+        run_with(three)
+        on_copy = token(own, "a")
         cluster.kill()
         shutil.rmtree(data)
         latest.rename(data)
-        for node in cluster.nodes:
-            node.start()
-        one.logs("this node is suspended")
-        poll(lambda: run("partition", "list", at=two), lambda said: re.search(r"(?m)^system +\d", said))
-        assert "4 of 4 partitions" not in run("status", at=two, code=1)
-        poll(lambda: run("node", "drain", 3, "--timeout", "1s", at=two), lambda said: "draining continues" in said)
-        poll(members, lambda now: now == ["2"] * elsewhere)
-        three.kill()
-        one.kill()
-        one.flags.append("--ignore-refusal")
-        elect(one)
-        cluster.nodes.remove(three)
-        cluster.heal()
-        run("node", "remove", 3, "--timeout", "50s", at=two, code=0)
-        for name, granted in tokens.items():
-            assert two.holder(name)["fencing_token"] == granted["fencing_token"]
+        one.start()
+        three.start()
+        one.logs("use `kapu recover` instead")
+        assert one.status()["leaders"][own] is None
+
+        cluster.kill()
+        kapu("recover", "--yes", "--pause=1s", "--first-token", 10**12, "--data-dir", data)
+        one.start()
+        poll(one.is_ready)
+        assert token(own, "b") > on_copy

@@ -19,8 +19,8 @@
 //! no locks, so the next keep-alive creates it again.
 //!
 //! **No lock outlives a revocation.** A revocation marks the home session, then reads the links. A new session is
-//! linked and created, and then the mark is read. So at least one of the two closes that session. If the second one
-//! fails just before it reads the mark, the session ends only with its ttl.
+//! linked and gets its time, and then the mark is read. So at least one of the two closes that session. If the second
+//! one fails or is cancelled just before it reads the mark, the session ends only with its ttl.
 
 mod opening;
 mod records;

@@ -59,9 +59,10 @@ impl Proxy {
             self.close_other(id, home, partition).await?;
             return Ok(false);
         };
-        let Some(session) = self.create_linked(id, home, partition, left_ms).await? else {
+        let session = self.create(id, home, partition, left_ms).await?;
+        if !self.stays_open(id, home, partition).await? {
             return Ok(false);
-        };
+        }
         match self.linked_token(&link).await? {
             // If the link names another session, that one has ended, and the lease with it.
             Some(token) => Ok(token == session.token),
@@ -78,29 +79,16 @@ impl Proxy {
         ttl_ms: u64,
     ) -> Result<bool, ClientError> {
         // A keep-alive is often cancelled for a revocation. Unlike `create`, this cannot bring back what that closes.
-        if self
-            .extend(id, partition, HoldId::Acquisition(home.acquisition()), ttl_ms)
-            .await?
-        {
+        let hold = HoldId::Acquisition(home.acquisition());
+        let exists = self.extend(id, partition, hold, ttl_ms).await?;
+        if !self.stays_open(id, home, partition).await? {
+            return Ok(false);
+        }
+        if exists {
             return Ok(true);
         }
-        Ok(self.is_open(id, home).await? && self.create_linked(id, home, partition, ttl_ms).await?.is_some())
-    }
-
-    /// Creates the session of a link. `None` if the lease has ended.
-    async fn create_linked(
-        &self,
-        id: LeaseId,
-        home: Session,
-        partition: PartitionId,
-        ttl_ms: u64,
-    ) -> Result<Option<Session>, ClientError> {
-        let session = self.create(id, home, partition, ttl_ms).await?;
-        // A revocation may have missed the link, or may have passed this partition already.
-        if !self.is_open(id, home).await? {
-            return self.close_other(id, home, partition).await.map(|()| None);
-        }
-        Ok(Some(session))
+        self.create(id, home, partition, ttl_ms).await?;
+        self.stays_open(id, home, partition).await
     }
 
     /// Creates the session of a lease in another partition than its home, or renews the one that exists.
@@ -126,10 +114,14 @@ impl Proxy {
         }
     }
 
-    /// Whether the lease still has this home session, and no revocation has marked it.
-    async fn is_open(&self, id: LeaseId, home: Session) -> Result<bool, ClientError> {
+    /// Closes the session in `partition` and returns false, if the lease has ended or is being revoked. The revocation
+    /// may have missed the link, or may have passed this partition already.
+    async fn stays_open(&self, id: LeaseId, home: Session, partition: PartitionId) -> Result<bool, ClientError> {
         let is_open = |now: LeaseStatus| now.home.token == home.token && !now.is_closing;
-        Ok(self.lease(id).await?.is_some_and(is_open))
+        if self.lease(id).await?.is_some_and(is_open) {
+            return Ok(true);
+        }
+        self.close_other(id, home, partition).await.map(|()| false)
     }
 
     /// The token of the session of a link, if that is ready.
