@@ -13,12 +13,13 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::transport::server::Connected;
 
 use super::ConnectionState;
+use super::authority::AuthorityRepair;
 use crate::clock::{BoxFuture, Clock as _, SystemClock};
 use crate::limits;
 use crate::security::Stream;
 
 /// The length of the HTTP/2 connection preface. A request of HTTP/1.1 is longer.
-const PREFACE_BYTES: usize = 24;
+pub(super) const PREFACE_BYTES: usize = 24;
 /// An idle connection of HTTP/1.1 gets TCP probes at this interval, and is closed after that many without a reply.
 const PROBE_INTERVAL: Duration = Duration::from_millis((limits::HTTP1_SILENT_MS / (PROBES_MAX + 1)) as u64);
 const PROBES_MAX: u32 = 3;
@@ -41,6 +42,7 @@ pub struct Connection {
     pause: Option<BoxFuture<'static, ()>>,
     /// Whether it speaks HTTP/1.1, which has no pings, deadlines or cancellations. `None` before the first bytes.
     is_http1: Option<bool>,
+    authority: AuthorityRepair,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -65,6 +67,7 @@ impl Connection {
             stranger_bytes: 0,
             pause: None,
             is_http1: None,
+            authority: AuthorityRepair::new(),
             _slot: slot,
         }
     }
@@ -169,6 +172,9 @@ impl AsyncRead for Connection {
         if self.is_abandoned(&buffer.filled()[before..]) {
             buffer.set_filled(before);
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
+        if self.is_http1 == Some(false) {
+            self.authority.apply(&mut buffer.filled_mut()[before..]);
         }
         self.missing = self.missing.saturating_sub(buffer.filled().len() - before);
         read

@@ -1,6 +1,7 @@
 //! Serves gRPC connections, for the API and for peers: one accept loop with limits, and a clean stop.
 
 mod accept;
+mod authority;
 mod connection;
 mod handshake;
 mod slots;

@@ -3,6 +3,7 @@
 import threading
 import time
 
+import grpc
 import pytest
 from kapu.v1 import lock_pb2, lock_pb2_grpc
 
@@ -161,3 +162,18 @@ def test_a_node_of_another_cluster_grants_no_lock(cluster, tmp_path, name, parti
         with client.lock(name, LONG, TIMEOUT):
             assert other.nodes[0].holder(name) is None
             assert cluster.nodes[0].holder(name)["owner"] == client.owner.decode()
+
+
+def test_a_channel_with_a_list_of_addresses_uses_the_next_node_after_a_failure(cluster, name):
+    """Symptom: each call failed with RST_STREAM, because the header :authority has the whole list."""
+    with grpc.insecure_channel("ipv4:///" + ",".join(cluster.addresses)) as channel:
+        get = lock_pb2_grpc.LockServiceStub(channel).Get
+
+        def code(**options):
+            return get.future(lock_pb2.GetRequest(resource=name), timeout=TIMEOUT, **options).code()
+
+        # These headers replace the compressed :authority, so the client sends it again.
+        for number in range(20):
+            assert code(metadata=[("filler", f"{number:0500}")]) != grpc.StatusCode.INTERNAL
+        cluster.nodes[0].kill()
+        poll(code, lambda result: result == grpc.StatusCode.OK)
