@@ -744,8 +744,8 @@ pub mod lock_service_client {
     /// kapu-leader-address of the reply.
     ///
     /// Unary calls fail with a gRPC status. Definite errors, after which the request has no effect, are INVALID_ARGUMENT;
-    /// FAILED_PRECONDITION (this node has found no leader; with the metadata kapu-partition and
-    /// kapu-partitions); RESOURCE_EXHAUSTED (a queue is full, or no more locks may be held); and
+    /// FAILED_PRECONDITION (this node belongs to another cluster; or it has found no leader, with the metadata
+    /// kapu-partition and kapu-partitions); RESOURCE_EXHAUSTED (a queue is full, or no more locks may be held); and
     /// ABORTED (the node is stopping). After the indefinite error UNKNOWN, the request may or may not take effect. All of
     /// these have the metadata kapu-failure. A status without it comes from the transport, and is indefinite if the request
     /// was sent.
@@ -1209,8 +1209,8 @@ pub mod lock_service_server {
     /// kapu-leader-address of the reply.
     ///
     /// Unary calls fail with a gRPC status. Definite errors, after which the request has no effect, are INVALID_ARGUMENT;
-    /// FAILED_PRECONDITION (this node has found no leader; with the metadata kapu-partition and
-    /// kapu-partitions); RESOURCE_EXHAUSTED (a queue is full, or no more locks may be held); and
+    /// FAILED_PRECONDITION (this node belongs to another cluster; or it has found no leader, with the metadata
+    /// kapu-partition and kapu-partitions); RESOURCE_EXHAUSTED (a queue is full, or no more locks may be held); and
     /// ABORTED (the node is stopping). After the indefinite error UNKNOWN, the request may or may not take effect. All of
     /// these have the metadata kapu-failure. A status without it comes from the transport, and is indefinite if the request
     /// was sent.
