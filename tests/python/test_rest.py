@@ -12,7 +12,7 @@ import time
 import pytest
 from kapu.v1 import lock_pb2, lock_pb2_grpc
 
-from nodes import LONG_MS, PARTITIONS, ROOT, TIMEOUT, Cluster, environment, poll
+from nodes import LONG_MS, PARTITIONS, ROOT, TIMEOUT, Cluster, environment, free_address, poll
 
 
 def success(reply):
@@ -85,6 +85,14 @@ def test_the_example_with_a_thread_renews_its_lease(follower, name):
         poll(lambda: follower.holder(name), lambda holder: holder["held_for_ms"] + holder["expires_in_ms"] > 12_000)
         assert is_held()
     assert not is_held() and follower.holder(name) is None
+
+
+def test_the_examples_use_the_next_node_and_need_none_to_end(follower, name):
+    example = run_python_examples(follower)
+    example["NODES"].insert(0, f"http://{free_address()}")
+    with example["lock"](name) as (token, _):
+        example["NODES"].pop()
+    assert follower.holder(name)["fencing_token"] == token
 
 
 def test_the_example_with_a_thread_notices_a_forced_release_and_the_end_of_its_lease(follower, name):
