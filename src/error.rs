@@ -46,6 +46,9 @@ impl NotLeader {
         match &self.leader {
             Some(hint) if hint.address.is_empty() => format!("{name} is led by node {}", hint.node),
             Some(hint) => format!("{name} is led by node {} at {}", hint.node, hint.address),
+            None if self.partition.0 > self.partitions => {
+                format!("this node knows only {} partitions, and no {name}", self.partitions)
+            }
             None => format!("{name} has no leader at the moment"),
         }
     }
@@ -274,5 +277,18 @@ impl AdminError {
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
         !matches!(self, Self::NoPartition(..) | Self::Refused(_) | Self::Denied(_))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Symptom: a partition that does not exist had "no leader at the moment", so the user waited for one.
+    #[test]
+    fn a_partition_beyond_the_last_one_is_not_called_leaderless() {
+        let text = |partition| NotLeader::without_leader(PartitionId(partition), 16).to_string();
+        assert_eq!(text(15), "partition 15 has no leader at the moment");
+        assert_eq!(text(17), "this node knows only 16 partitions, and no partition 17");
     }
 }
