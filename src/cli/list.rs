@@ -61,10 +61,9 @@ struct Item {
 /// # Errors
 /// [`Failure`] if a partition does not reply.
 pub async fn run(args: ListArgs, client: &Client, output: Output) -> Result<Exit, Failure> {
-    let mut has_sessions = false;
     let range = ListRange {
         waiters: args.waiting,
-        prefix: args.prefix.clone(),
+        prefix: args.prefix,
         after: args.after.map(|name| (name, u64::MAX)),
     };
     let mut list = client.list_range(range).await?;
@@ -72,12 +71,7 @@ pub async fn run(args: ListArgs, client: &Client, output: Output) -> Result<Exit
         items: Vec::new(),
         more: false,
     };
-    while let Some(listed) = list.next().await? {
-        if listed.resource.is_hidden_from(&args.prefix) {
-            has_sessions = true;
-            list.skip_sessions();
-            continue;
-        }
+    while let Some(listed) = list.next_shown().await? {
         let last = page.items.last();
         // The list continues after a whole lock, but the line of one lock may be long.
         let is_next_lock = |last: &&Item| args.waiting || last.resource != listed.resource.as_str();
@@ -97,7 +91,7 @@ pub async fn run(args: ListArgs, client: &Client, output: Output) -> Result<Exit
         page.items.push(Item::of(listed, args.waiting));
     }
     output.print(&page)?;
-    if has_sessions {
+    if list.has_hidden() {
         note(format_args!(
             "sessions and leases of etcd are not shown; see `kapu list {SESSION_PREFIX}`"
         ));

@@ -58,11 +58,13 @@ impl Placement {
         !self.incoming.is_empty() || !self.outgoing.is_empty()
     }
 
-    /// Whether `node` is the only voter, will be, or may still be.
+    /// Whether `node` is the only voter, or takes part in a move to or from an only voter.
     #[must_use]
-    pub fn may_depend_on(&self, node: NodeId) -> bool {
+    pub fn may_be_only_voter(&self, node: NodeId) -> bool {
         let staying = self.voters.iter().filter(|voter| !self.incoming.contains(voter));
-        self.voters.len() == 1 && self.contains(node) || staying.chain(&self.outgoing).eq([&node])
+        let was_only_voter = staying.chain(&self.outgoing).eq([&node]);
+        let ends_with_one_voter = self.voters.len() == 1;
+        was_only_voter || ends_with_one_voter && self.contains(node)
     }
 
     /// Whether `node` has a vote, may have one, or will get one.

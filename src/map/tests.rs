@@ -308,7 +308,7 @@ proptest! {
 }
 
 #[test]
-fn a_partition_may_depend_on_one_node_until_its_move_is_confirmed() {
+fn a_partition_may_be_only_voter_one_node_until_its_move_is_confirmed() {
     let depended_on = |voters: &[u64], incoming: &[u64], outgoing: &[u64]| {
         let placement = Placement {
             voters: voters.iter().copied().map(NodeId).collect(),
@@ -316,7 +316,7 @@ fn a_partition_may_depend_on_one_node_until_its_move_is_confirmed() {
             outgoing: outgoing.iter().copied().map(NodeId).collect(),
             revision: 0,
         };
-        Vec::from_iter((1..=3).filter(|node| placement.may_depend_on(NodeId(*node))))
+        Vec::from_iter((1..=3).filter(|node| placement.may_be_only_voter(NodeId(*node))))
     };
     assert_eq!(depended_on(&[1], &[], &[]), [1]);
     assert_eq!(depended_on(&[1, 2, 3], &[], &[]), [0; 0]);

@@ -256,7 +256,7 @@ impl Inbound {
     fn check_sender_and_clock(&self, header: &FrameHeader) -> Result<Acceptance, RefusalReason> {
         // Once this node has accepted an outdated disk, it refuses the latest one. The partitions of an only voter
         // would then be lost.
-        let overrules = || header.overrules && !self.roster.is_only_voter(header.from);
+        let overrules = || header.overrules && !self.roster.may_be_only_voter(header.from);
         let mut state = self.lock();
         if !state.peers.contains_key(&header.from) {
             let forgotten = state.make_room(&*self.roster);

@@ -69,8 +69,8 @@ pub trait Roster: Send + Sync {
     fn is_member(&self, node: NodeId) -> bool;
     /// Whether this node is the only member of its cluster.
     fn is_alone(&self) -> bool;
-    /// Whether the cluster map places some partition on `node` alone.
-    fn is_only_voter(&self, node: NodeId) -> bool;
+    /// Whether `node` is the only voter of some partition, or takes part in a move to or from an only voter.
+    fn may_be_only_voter(&self, node: NodeId) -> bool;
     /// Whether the cluster of this node was recovered from `cluster`.
     fn succeeds(&self, cluster: ClusterId) -> bool;
     /// Called when `node` has opened a stream to this node or has sent a greeting, so it is reachable.

@@ -230,10 +230,13 @@ impl Roster for NodeRoster {
         self.members().keys().eq([&self.own])
     }
 
-    fn is_only_voter(&self, node: NodeId) -> bool {
+    fn may_be_only_voter(&self, node: NodeId) -> bool {
         let applied = self.map();
         let newest = std::cmp::max_by_key(&self.logged_map, &*applied, |map| map.revision);
-        newest.placements.iter().any(|placement| placement.may_depend_on(node))
+        newest
+            .placements
+            .iter()
+            .any(|placement| placement.may_be_only_voter(node))
     }
 
     fn succeeds(&self, cluster: ClusterId) -> bool {

@@ -2,8 +2,10 @@
 //!
 //! For the target `ipv4:10.0.0.1:2070,10.0.0.2:2070`, they send the whole list as the header `:authority`. etcd accepts
 //! that, and its C++ client relies on it. The crate `h2` refuses such calls, and has no setting for it (hyperium/h2,
-//! pull request 487). So all addresses after the first one are overwritten before `h2` reads them. Their length stays,
-//! so frames and the table of compressed headers remain valid. That library does not compress this header.
+//! pull request 487). So `a:1,b:2` becomes `a:1,,,,` before `h2` reads it. The length does not change, so the frames
+//! and the table of compressed headers remain valid.
+//!
+//! The C library does not compress this header. So it is enough to search the frames with headers for its name.
 
 use super::connection::PREFACE_BYTES;
 
@@ -23,12 +25,12 @@ pub struct AuthorityRepair {
     head: ([u8; FRAME_HEAD_BYTES], usize),
     /// The number of bytes before the next head.
     left: usize,
-    place: Place,
+    scan: Scan,
 }
 
-/// The place of the next byte in a block of headers.
+/// What the next byte in a block of headers is.
 #[derive(Clone, Copy)]
-enum Place {
+enum Scan {
     /// This many bytes of [`NAME`] have matched.
     Name(usize),
     Length,
@@ -47,7 +49,7 @@ impl AuthorityRepair {
         Self {
             head: ([0; FRAME_HEAD_BYTES], 0),
             left: PREFACE_BYTES,
-            place: Place::Name(0),
+            scan: Scan::Name(0),
         }
     }
 
@@ -64,7 +66,7 @@ impl AuthorityRepair {
             if self.left > 0 {
                 self.left -= part.len();
                 if matches!(head[3], HEADERS | CONTINUATION) {
-                    self.place = part.iter_mut().fold(self.place, Place::after);
+                    self.scan = part.iter_mut().fold(self.scan, Scan::after);
                 }
             } else {
                 head[*filled..][..part.len()].copy_from_slice(part);
@@ -78,8 +80,8 @@ impl AuthorityRepair {
     }
 }
 
-impl Place {
-    /// The place after `byte`. Overwrites that if it belongs to a further address.
+impl Scan {
+    /// The state after `byte`. Replaces the byte with a comma if it belongs to a further address.
     fn after(self, byte: &mut u8) -> Self {
         let (bits, has_high_bit) = (usize::from(*byte & LENGTH_BITS), *byte > LENGTH_BITS);
         match self {

@@ -107,10 +107,10 @@ pub fn replacement(known: Option<(NodeId, &str)>) -> String {
         }
     };
     format!(
-        "Replace the node: start a new one with an empty data directory and another peer address, using `kapu serve --join {address} --data-dir DIR \
+        "With --replication 1, see \"An only voter is refused\" in OPERATIONS.md, and do not follow these steps. \
+         Replace the node: start a new one with an empty data directory and another peer address, using `kapu serve --join {address} --data-dir DIR \
          --listen CLIENT_ADDR --peer-listen PEER_ADDR`, wait until `kapu node list --endpoints {address}` shows that it is up to date. If \
-         node {node} is not live there, remove it: `kapu node remove {node} --endpoints {address}`{meaning}. With \
-         --replication 1, no other node has its locks: use `kapu recover` instead"
+         node {node} is not live there, remove it: `kapu node remove {node} --endpoints {address}`{meaning}"
     )
 }
 

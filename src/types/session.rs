@@ -15,7 +15,7 @@ impl Resource {
         prefix.is_empty() && self.0.starts_with(SESSION_PREFIX)
     }
 
-    /// A name that comes after those of all usual sessions, and before all later names.
+    /// Sorts after every `.session/N/..`, and before every greater name without that prefix.
     pub(crate) fn after_sessions() -> Self {
         Self::new(&format!("{SESSION_PREFIX}{}", char::MAX)).expect("the name is short")
     }

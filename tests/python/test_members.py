@@ -118,7 +118,7 @@ def test_a_recovery_skips_the_tokens_of_a_copy_that_a_peer_has_accepted(tmp_path
         latest.rename(data)
         one.start()
         three.start()
-        one.logs("use `kapu recover` instead")
+        one.logs("An only voter is refused")
         assert one.status()["leaders"][own] is None
 
         cluster.kill()

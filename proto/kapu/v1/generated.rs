@@ -748,7 +748,7 @@ pub mod lock_service_client {
     /// kapu-partition and kapu-partitions); RESOURCE_EXHAUSTED (a queue is full, or no more locks may be held); and
     /// ABORTED (the node is stopping). After the indefinite error UNKNOWN, the request may or may not take effect. All of
     /// these have the metadata kapu-failure. A status without it comes from the transport, and is indefinite if the request
-    /// was sent.
+    /// was sent; PROTOCOL.md names two exceptions.
     #[derive(Debug, Clone)]
     pub struct LockServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1213,7 +1213,7 @@ pub mod lock_service_server {
     /// kapu-partition and kapu-partitions); RESOURCE_EXHAUSTED (a queue is full, or no more locks may be held); and
     /// ABORTED (the node is stopping). After the indefinite error UNKNOWN, the request may or may not take effect. All of
     /// these have the metadata kapu-failure. A status without it comes from the transport, and is indefinite if the request
-    /// was sent.
+    /// was sent; PROTOCOL.md names two exceptions.
     #[derive(Debug)]
     pub struct LockServiceServer<T> {
         inner: Arc<T>,

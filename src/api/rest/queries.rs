@@ -124,12 +124,8 @@ pub async fn list(Extension(entrance): Node, Params(params): Params<List>) -> Re
     };
     let (mut list, mut items) = (entrance.proxy().client().list_range(range).await?, Vec::new());
     while items.len() < PAGE_ITEMS_MAX
-        && let Some(item) = list.next().await?
+        && let Some(item) = list.next_shown().await?
     {
-        if item.resource.is_hidden_from(&params.prefix) {
-            list.skip_sessions();
-            continue;
-        }
         items.push(Item {
             resource: item.resource.to_string(),
             number: item.number,

@@ -20,6 +20,7 @@ struct Part {
 pub struct List {
     client: Client,
     parts: Vec<Part>,
+    has_hidden: bool,
 }
 
 impl Client {
@@ -134,8 +135,11 @@ impl Client {
             items: VecDeque::new(),
             is_complete: false,
         };
-        let (client, parts) = (self.clone(), partitions.map(part).collect());
-        List { client, parts }
+        List {
+            client: self.clone(),
+            parts: partitions.map(part).collect(),
+            has_hidden: false,
+        }
     }
 }
 
@@ -153,10 +157,28 @@ impl List {
         Ok(first.and_then(|part| part.items.pop_front()))
     }
 
-    /// Requests no further parts with sessions. Call it only after [`List::next`] has returned a session.
+    /// As [`List::next`], but a list without a prefix leaves out the sessions.
+    ///
+    /// # Errors
+    /// As [`List::next`].
     #[doc(hidden)]
-    pub fn skip_sessions(&mut self) {
-        self.parts.iter_mut().for_each(|part| part.range.skip_sessions());
+    pub async fn next_shown(&mut self) -> Result<Option<Listed>, ClientError> {
+        while let Some(item) = self.next().await? {
+            if !item.resource.is_hidden_from(&self.parts[0].range.prefix) {
+                return Ok(Some(item));
+            }
+            self.has_hidden = true;
+            // The items are ordered, so all partitions have returned the names before the sessions.
+            self.parts.iter_mut().for_each(|part| part.range.skip_sessions());
+        }
+        Ok(None)
+    }
+
+    /// Whether [`List::next_shown`] has left out a session.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn has_hidden(&self) -> bool {
+        self.has_hidden
     }
 }
 

@@ -16,11 +16,12 @@
 //! the new session gets its time. Only then is the link ready, and only a session with a ready link takes locks.
 //!
 //! A session whose link is not ready may have missed a keep-alive, if the node that opened it has failed. It has had
-//! no locks, so the next keep-alive creates it again.
+//! no locks, so the next keep-alive renews it, or creates it again.
 //!
-//! **No lock outlives a revocation.** A revocation marks the home session, then reads the links. A new session is
-//! linked and gets its time, and then the mark is read. So at least one of the two closes that session. If the second
-//! one fails or is cancelled just before it reads the mark, the session ends only with its ttl.
+//! **A revocation closes all sessions.** It marks the home session, then reads the links. A call that gives time to an
+//! unready session does that after the link exists, and then reads the mark. So at least one of the two closes that
+//! session. Exception: if that call fails or is cancelled before it reads the mark, the session stays until its ttl
+//! ends, and a delayed `Lock` can take a lock with it.
 
 mod opening;
 mod records;
@@ -215,11 +216,7 @@ impl Proxy {
         if partition != self.home(id) && !self.open(id, partition).await? {
             return Ok(None);
         }
-        // A cancelled call keeps its place until the partition replies. So if many places are taken, a partition must
-        // show that it has a leader.
-        if self.places.available_permits() <= limits::PLACES_KEPT_MAX - limits::PLACES_UNCHECKED_MAX {
-            self.client.holder(self.session(id, partition).as_str()).await?;
-        }
+        self.check_leader_if_crowded(&self.session(id, partition)).await?;
         let (owner, acquisition) = (self.lock_owner(id, partition), self.client.new_acquisition());
         // The lease of the session replaces the ttl.
         let wanted = Acquire::new(resource.clone(), owner.clone(), limits::TTL_MS_MAX, acquisition);

@@ -10,6 +10,7 @@ use crate::client::{Client, ClientError};
 use crate::error::Overloaded;
 use crate::limits;
 use crate::lock::{Acquire, Command, Outcome, Request};
+use crate::types::Resource;
 
 /// A request is repeated after a third of its lease, or after this time.
 const ATTEMPT_MAX: Duration = Duration::from_secs(5);
@@ -68,6 +69,16 @@ impl Proxy {
             () = self.client.env().clock.sleep(time) => self.client.request(Request::Command(wanted.leave())).await?,
         };
         place.forget();
+        Ok(())
+    }
+
+    /// If many places are taken, reads `name`, which fails if its partition has no leader. The call then takes no
+    /// place. A cancelled call would keep its place until that partition replies.
+    pub(super) async fn check_leader_if_crowded(&self, name: &Resource) -> Result<(), ClientError> {
+        let taken = limits::PLACES_KEPT_MAX.saturating_sub(self.places.available_permits());
+        if taken >= limits::PLACES_UNCHECKED_MAX {
+            self.client.holder(name.as_str()).await?;
+        }
         Ok(())
     }
 

@@ -24,7 +24,7 @@ impl Roster for Removed {
         false
     }
 
-    fn is_only_voter(&self, _: NodeId) -> bool {
+    fn may_be_only_voter(&self, _: NodeId) -> bool {
         false
     }
 

@@ -60,7 +60,7 @@ impl Proxy {
             return Ok(false);
         };
         let session = self.create(id, home, partition, left_ms).await?;
-        if !self.stays_open(id, home, partition).await? {
+        if self.close_if_lease_ended(id, home, partition).await? {
             return Ok(false);
         }
         match self.linked_token(&link).await? {
@@ -78,17 +78,18 @@ impl Proxy {
         partition: PartitionId,
         ttl_ms: u64,
     ) -> Result<bool, ClientError> {
-        // A keep-alive is often cancelled for a revocation. Unlike `create`, this cannot bring back what that closes.
+        // Clients often cancel a keep-alive and then revoke the lease. So `extend` comes first: unlike `create`, it
+        // cannot bring back a session that the revocation has closed.
         let hold = HoldId::Acquisition(home.acquisition());
         let exists = self.extend(id, partition, hold, ttl_ms).await?;
-        if !self.stays_open(id, home, partition).await? {
+        if self.close_if_lease_ended(id, home, partition).await? {
             return Ok(false);
         }
         if exists {
             return Ok(true);
         }
         self.create(id, home, partition, ttl_ms).await?;
-        self.stays_open(id, home, partition).await
+        Ok(!self.close_if_lease_ended(id, home, partition).await?)
     }
 
     /// Creates the session of a lease in another partition than its home, or renews the one that exists.
@@ -114,14 +115,19 @@ impl Proxy {
         }
     }
 
-    /// Closes the session in `partition` and returns false, if the lease has ended or is being revoked. The revocation
+    /// Closes the session in `partition` and returns true, if the lease has ended or is being revoked. The revocation
     /// may have missed the link, or may have passed this partition already.
-    async fn stays_open(&self, id: LeaseId, home: Session, partition: PartitionId) -> Result<bool, ClientError> {
+    async fn close_if_lease_ended(
+        &self,
+        id: LeaseId,
+        home: Session,
+        partition: PartitionId,
+    ) -> Result<bool, ClientError> {
         let is_open = |now: LeaseStatus| now.home.token == home.token && !now.is_closing;
         if self.lease(id).await?.is_some_and(is_open) {
-            return Ok(true);
+            return Ok(false);
         }
-        self.close_other(id, home, partition).await.map(|()| false)
+        self.close_other(id, home, partition).await.map(|()| true)
     }
 
     /// The token of the session of a link, if that is ready.
