@@ -267,7 +267,9 @@ async fn mistakes_get_clear_errors_and_free_no_lock() {
 async fn waiting_calls_leave_streams_for_an_unlock() {
     let cluster = Cluster::start(1).await;
     let mut client = connect(&cluster, NodeId(1)).await;
-    let (held, mut observers) = (client.lock("a", None).await.unwrap(), Vec::new());
+    // `observe` waits for a holder, and on a busy machine the loop takes longer than the default lease.
+    let held = lock(client.clone(), "a", grant(&client, 86_400).await).await.unwrap();
+    let mut observers = Vec::new();
     for _ in 0..kapu::limits::CONNECTION_WAITERS_MAX {
         observers.push(client.observe("a").await.unwrap());
     }
