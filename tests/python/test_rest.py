@@ -89,9 +89,17 @@ def test_the_example_with_a_thread_renews_its_lease(follower, name):
 
 def test_the_examples_use_the_next_node_and_need_none_to_end(follower, name):
     example = run_python_examples(follower)
-    example["NODES"].insert(0, f"http://{free_address()}")
-    with example["lock"](name) as (token, _):
-        example["NODES"].pop()
+    nodes, call, clock = example["NODES"], example["call"], [0]
+
+    def slow_call(path, **body):
+        clock[0] += 100 * (path == "lock")
+        return call(path, **body)
+
+    example.update(call=slow_call, now=lambda: clock[0])
+    nodes.insert(0, f"http://{free_address()}")
+    with example["lock"](name) as (token, is_held):
+        assert is_held(), "the time for a failed node does not count"
+        assert nodes.pop(0) == follower.url
     assert follower.holder(name)["fencing_token"] == token
 
 
