@@ -308,8 +308,8 @@ proptest! {
 }
 
 #[test]
-fn a_partition_may_be_only_voter_one_node_until_its_move_is_confirmed() {
-    let depended_on = |voters: &[u64], incoming: &[u64], outgoing: &[u64]| {
+fn a_node_may_be_the_only_voter_until_a_move_is_confirmed() {
+    let only_voters = |voters: &[u64], incoming: &[u64], outgoing: &[u64]| {
         let placement = Placement {
             voters: voters.iter().copied().map(NodeId).collect(),
             incoming: incoming.iter().copied().map(NodeId).collect(),
@@ -318,9 +318,9 @@ fn a_partition_may_be_only_voter_one_node_until_its_move_is_confirmed() {
         };
         Vec::from_iter((1..=3).filter(|node| placement.may_be_only_voter(NodeId(*node))))
     };
-    assert_eq!(depended_on(&[1], &[], &[]), [1]);
-    assert_eq!(depended_on(&[1, 2, 3], &[], &[]), [0; 0]);
-    assert_eq!(depended_on(&[1, 2, 3], &[2, 3], &[]), [1], "it grows");
-    assert_eq!(depended_on(&[2], &[2], &[1]), [1, 2], "it moves");
-    assert_eq!(depended_on(&[3], &[3], &[1, 2]), [1, 2, 3], "its move was redirected");
+    assert_eq!(only_voters(&[1], &[], &[]), [1]);
+    assert_eq!(only_voters(&[1, 2, 3], &[], &[]), [0; 0]);
+    assert_eq!(only_voters(&[1, 2, 3], &[2, 3], &[]), [1], "it grows");
+    assert_eq!(only_voters(&[2], &[2], &[1]), [1, 2], "it moves");
+    assert_eq!(only_voters(&[3], &[3], &[1, 2]), [1, 2, 3], "its move was redirected");
 }

@@ -363,6 +363,12 @@ async fn replies_have_the_frames_of_etcd() {
     assert!(refused.into_body().frame().await.is_none());
 }
 
+fn proxy_with_places(cluster: &Cluster, own: &kapu::Client, count: usize) -> (Proxy, Arc<Semaphore>) {
+    let (places, partitions) = (Arc::new(Semaphore::new(count)), cluster.partitions());
+    let proxy = Proxy::new(own.clone(), partitions, Identity::default(), Arc::clone(&places));
+    (proxy, places)
+}
+
 /// Polls a call at most that many times. Returns whether it has ended.
 async fn advance(mut call: impl Future + Unpin, mut polls: u64) -> bool {
     std::future::poll_fn(|context| {
@@ -381,8 +387,8 @@ async fn advance(mut call: impl Future + Unpin, mut polls: u64) -> bool {
 async fn a_call_that_is_cancelled_at_any_step_leaves_no_half_open_session() {
     let cluster = Cluster::start(1).await;
     let (own, partitions) = (cluster.client().await, cluster.partitions());
-    let (places, mut names) = (Arc::new(Semaphore::new(1)), NAMES.into_iter().map(name));
-    let proxy = Proxy::new(own.clone(), partitions, Identity::default(), Arc::clone(&places));
+    let (proxy, places) = proxy_with_places(&cluster, &own, 1);
+    let mut names = NAMES.into_iter().map(name);
     let elsewhere = names.find(|name| name.partition(partitions) == PartitionId(1)).unwrap();
     for polls in 1..=12 {
         let id = LeaseId(polls * u64::from(partitions));
@@ -407,12 +413,7 @@ async fn a_call_that_is_cancelled_at_any_step_leaves_no_half_open_session() {
 async fn a_call_needs_no_place_until_its_partition_has_accepted_the_session() {
     let cluster = Cluster::start(1).await;
     let (own, partitions) = (cluster.client().await, cluster.partitions());
-    let proxy = Proxy::new(
-        own.clone(),
-        partitions,
-        Identity::default(),
-        Arc::new(Semaphore::new(0)),
-    );
+    let (proxy, _) = proxy_with_places(&cluster, &own, 0);
     let mut names = NAMES.into_iter().map(name);
     let elsewhere = names.find(|name| name.partition(partitions) == PartitionId(1)).unwrap();
     let id = LeaseId(partitions.into());
@@ -428,12 +429,7 @@ async fn a_call_needs_no_place_until_its_partition_has_accepted_the_session() {
 async fn a_keep_alive_that_a_revocation_overtakes_at_any_step_leaves_no_session() {
     let cluster = Cluster::start(1).await;
     let (own, partitions) = (cluster.client().await, cluster.partitions());
-    let proxy = Proxy::new(
-        own.clone(),
-        partitions,
-        Identity::default(),
-        Arc::new(Semaphore::new(1)),
-    );
+    let (proxy, _) = proxy_with_places(&cluster, &own, 1);
     let mut ids = (1..).map(|number| LeaseId(number * u64::from(partitions)));
     // The node that opens the session is still at work, or it has failed and the session has expired.
     for (has_session, polls_after) in [(true, 1), (true, u64::MAX), (false, u64::MAX)] {
@@ -465,8 +461,7 @@ async fn a_partition_without_a_leader_takes_only_a_part_of_the_places() {
     let mut cluster = Cluster::start(1).await;
     let (own, partitions) = (cluster.client().await, cluster.partitions());
     let kept = limits::PLACES_KEPT_MAX - limits::PLACES_UNCHECKED_MAX;
-    let places = Arc::new(Semaphore::new(kept + 2));
-    let proxy = Proxy::new(own, partitions, Identity::default(), Arc::clone(&places));
+    let (proxy, places) = proxy_with_places(&cluster, &own, kept + 2);
     let id = LeaseId(name("a").partition(partitions).0.into());
     proxy.grant_as(id, 600_000).await.unwrap();
     cluster.kill(NodeId(1));
