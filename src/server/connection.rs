@@ -23,6 +23,8 @@ pub(super) const PREFACE_BYTES: usize = 24;
 /// An idle connection of HTTP/1.1 gets TCP probes at this interval, and is closed after that many without a reply.
 const PROBE_INTERVAL: Duration = Duration::from_millis((limits::HTTP1_SILENT_MS / (PROBES_MAX + 1)) as u64);
 const PROBES_MAX: u32 = 3;
+/// While a connection of HTTP/1.1 is not read, the system is asked at this interval whether it is closed.
+const UNREAD_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const STRANGER_PAUSE: Duration = Duration::from_millis(1);
 
 /// A connection that counts towards the limit of its port.
@@ -42,6 +44,9 @@ pub struct Connection {
     pause: Option<BoxFuture<'static, ()>>,
     /// Whether it speaks HTTP/1.1, which has no pings, deadlines or cancellations. `None` before the first bytes.
     is_http1: Option<bool>,
+    /// Whether a read waits for bytes. It also notices the end of the connection.
+    is_read_pending: bool,
+    unread_check: Option<BoxFuture<'static, ()>>,
     authority: AuthorityRepair,
     _slot: OwnedSemaphorePermit,
 }
@@ -67,6 +72,8 @@ impl Connection {
             stranger_bytes: 0,
             pause: None,
             is_http1: None,
+            is_read_pending: false,
+            unread_check: None,
             authority: AuthorityRepair::new(),
             _slot: slot,
         }
@@ -128,6 +135,23 @@ impl Connection {
         }
         self.is_http1 == Some(true) && is_closed(stream.socket())
     }
+
+    /// Completes when a client of HTTP/1.1 has closed a connection that is not read. After any byte behind a request,
+    /// hyper reads no more until it has replied. So it would keep a waiter in its line after the client has gone.
+    fn poll_closed_unread(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let (Phase::Open(stream), Some(true), false) = (&self.phase, self.is_http1, self.is_read_pending) else {
+            self.unread_check = None;
+            return Poll::Pending;
+        };
+        loop {
+            let start = || SystemClock.sleep(UNREAD_CHECK_INTERVAL);
+            ready!(self.unread_check.get_or_insert_with(start).as_mut().poll(context));
+            self.unread_check = None;
+            if is_closed(stream.socket()) {
+                return Poll::Ready(());
+            }
+        }
+    }
 }
 
 /// Whether the other side has closed a connection, also if unread bytes are left. Asks the system, because the runtime
@@ -169,6 +193,7 @@ impl AsyncRead for Connection {
             true => ready!(self.poll_stream(context))?.poll_read(context, buffer),
             false => self.poll_read_stranger(context, buffer),
         };
+        self.is_read_pending = read.is_pending();
         if self.is_abandoned(&buffer.filled()[before..]) {
             buffer.set_filled(before);
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
@@ -198,7 +223,11 @@ impl AsyncWrite for Connection {
         true
     }
 
+    /// hyper calls this each time that its task wakes, also if it has written nothing.
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.poll_closed_unread(context).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
         ready!(self.poll_stream(context))?.poll_flush(context)
     }
 

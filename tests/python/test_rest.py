@@ -238,11 +238,13 @@ def test_a_waiter_leaves_the_line_after_its_timeout(follower, name):
     assert follower.waiters(name) == []
 
 
-def test_a_waiter_that_disconnects_leaves_the_line(follower, name):
+@pytest.mark.parametrize("rest", ["", "\r\n", "GET /livez HTTP/1.1\r\n\r\n"], ids=["nothing", "line break", "next call"])
+def test_a_waiter_that_disconnects_leaves_the_line(follower, name, rest):
+    """Symptom: after any byte behind the body, the waiter stayed, and its lock blocked the others for a whole lease."""
     lock(follower, name, "a")
-    body = {"resource": name, "owner": "b", "ttl_ms": LONG_MS, "wait_ms": LONG_MS}
+    body = json.dumps({"resource": name, "owner": "b", "ttl_ms": LONG_MS, "wait_ms": LONG_MS})
     with contextlib.closing(http.client.HTTPConnection(follower.address)) as connection:
-        connection.request("POST", "/v1/lock", json.dumps(body))
+        connection.request("POST", "/v1/lock", body + rest, {"Content-Length": len(body)})
         poll(lambda: follower.waiters(name))
     poll(lambda: not follower.waiters(name))
     unlock(follower, name, "a")
