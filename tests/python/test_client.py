@@ -164,6 +164,17 @@ def test_a_node_of_another_cluster_grants_no_lock(cluster, tmp_path, name, parti
             assert cluster.nodes[0].holder(name)["owner"] == client.owner.decode()
 
 
+@pytest.mark.parametrize("timeout", [None, TIMEOUT])
+def test_a_long_call_is_told_to_wait_before_its_place_ends(follower, name, timeout):
+    """Symptom: the waiter lost its place during the call, and the reply was BUSY."""
+    follower.post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS)
+    with follower.channel() as channel:
+        lock = lock_pb2_grpc.LockServiceStub(channel).Lock
+        request = lock_pb2.LockRequest(resource=name, owner=b"b", ttl_ms=5_000, acquisition=1)
+        call = poll(lambda: lock.future(request, timeout=timeout), lambda call: call.code() == grpc.StatusCode.OK)
+        assert call.result().outcome == lock_pb2.OUTCOME_WAITING
+
+
 def test_a_channel_with_a_list_of_addresses_uses_the_next_node_after_a_failure(cluster, name):
     """Symptom: each call failed with RST_STREAM, because the header :authority has the whole list."""
     with grpc.insecure_channel("ipv4:///" + ",".join(cluster.addresses)) as channel:
