@@ -28,4 +28,5 @@ def test_the_replies_match_the_openapi_description(follower, tmp_path):
     command = [sys.executable, "-m", "schemathesis.cli", "--config-file", folder / "schemathesis.toml"]
     command += ["run", f"{follower.url}/openapi.json", *OPTIONS]
     environment = os.environ | {"PYTHONPATH": str(folder), "SCHEMATHESIS_HOOKS": "openapi_hooks"}
+    environment["CLUSTER_ID"] = follower.status()["cluster_id"]
     assert subprocess.run(command, cwd=tmp_path, env=environment, timeout=5 * TIMEOUT).returncode == 0

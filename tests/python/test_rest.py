@@ -178,6 +178,13 @@ def test_a_wrong_field_is_invalid_input(follower, name, wrong):
     assert problem(follower.post("/v1/lock", **body)) == (400, "invalid-input")
 
 
+def test_a_time_may_be_written_with_a_point_but_must_be_whole(follower, name):
+    assert success(lock(follower, name, "a", 60.0 * 1000, wait_ms=0.0, lock_delay_ms=1e3))["expires_in_ms"] == 60_000
+    for wrong in 1500.5, -1.0, 1e30:
+        detail = lock(follower, name, "a", wrong).json()["detail"]
+        assert detail.startswith("the body is invalid: ttl_ms: ") and "a whole number of milliseconds" in detail
+
+
 def test_a_wrong_body_path_or_method_is_a_problem(follower):
     assert problem(follower.send("POST", "/v1/lock", data="{")) == (400, "invalid-input")
     detail = follower.post("/v1/lock", resource="a", owner="a", ttl_ms="long").json()["detail"]

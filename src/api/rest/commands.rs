@@ -10,6 +10,7 @@ use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::extract::whole_ms;
 use super::problem::{Kind, Problem};
 use super::{Json, Node, answer, respond};
 use crate::client::ClientError;
@@ -27,10 +28,11 @@ pub struct Lock {
     #[schema(min_length = 1, max_length = 256, example = "host-7 4f9c2a61")]
     owner: String,
     /// The lease from now, in milliseconds.
+    #[serde(deserialize_with = "whole_ms")]
     #[schema(minimum = 1, maximum = 86_400_000, example = 30_000)]
     ttl_ms: u64,
     /// How long to wait in line if the lock is busy, in milliseconds. A caller that disconnects leaves the line.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "whole_ms")]
     #[schema(maximum = 18_446_744_073_709_551_615_u64)]
     wait_ms: u64,
     /// How many owners may hold the lock at the same time: 1 by default, and 1024 for readers that share it.
@@ -42,7 +44,7 @@ pub struct Lock {
     #[schema(max_length = 4096)]
     info: String,
     /// How long the lock stays closed if the owner loses it after its first extend, in milliseconds.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "whole_ms")]
     #[schema(maximum = 86_400_000)]
     lock_delay_ms: u32,
     /// A random number that distinguishes several acquisitions of one owner. Use the same number in a retry.
@@ -66,7 +68,10 @@ struct Locked {
 /// Take a lock
 ///
 /// If the owner already holds it, this prolongs the lease. A busy lock is the error 423, which names the holder.
-#[utoipa::path(post, path = "/v1/lock", request_body = Lock, responses((status = OK, body = Locked)))]
+#[utoipa::path(post, path = "/v1/lock", request_body = Lock, responses(
+    (status = OK, body = Locked),
+    (status = LOCKED, description = "The lock is busy", body = Problem, content_type = "application/problem+json"),
+))]
 pub async fn lock(Extension(entrance): Node, Json(body): Json<Lock>) -> Result<Response, Problem> {
     let wanted = Acquire::try_from(pb::LockRequest {
         resource: body.resource,
@@ -117,6 +122,7 @@ pub struct Extend {
     #[schema(min_length = 1, max_length = 256)]
     owner: String,
     /// The lease from now, in milliseconds.
+    #[serde(deserialize_with = "whole_ms")]
     #[schema(minimum = 1, maximum = 86_400_000, example = 30_000)]
     ttl_ms: u64,
     /// Identifies the hold, so that a delayed call cannot affect a later one. Default: any hold of the owner.
@@ -204,6 +210,7 @@ pub async fn set_info(Extension(entrance): Node, Json(body): Json<SetInfo>) -> R
 #[serde(deny_unknown_fields)]
 pub struct KeepAlive {
     /// The lease from now, in milliseconds.
+    #[serde(deserialize_with = "whole_ms")]
     #[schema(minimum = 1, maximum = 86_400_000, example = 30_000)]
     ttl_ms: u64,
     /// Up to 12 KiB. Each hold counts with its name and 24 bytes.

@@ -9,8 +9,9 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, ORIGIN};
 use http::request::Parts;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize as _, Deserializer, Serialize};
+use serde_json::Value;
 
 use super::problem::{Kind, Problem};
 use crate::api::{Entrance, host};
@@ -78,6 +79,18 @@ pub fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
         Problem::new(Kind::InvalidInput, format!("the body is invalid: {reason}"))
     };
     Ok(axum::Json::from_bytes(body).map_err(invalid)?.0)
+}
+
+/// Reads a time also in the form `1500.0`, which is what Python sends for `1.5 * 1000`.
+pub fn whole_ms<'de, D: Deserializer<'de>, T: TryFrom<u64>>(field: D) -> Result<T, D::Error> {
+    let value = Value::deserialize(field)?;
+    // A whole `f64` is printed without a point.
+    let ms = value.as_u64().or_else(|| value.as_f64()?.to_string().parse().ok());
+    ms.and_then(|ms| T::try_from(ms).ok()).ok_or_else(|| {
+        D::Error::custom(format!(
+            "expected a whole number of milliseconds within the limits of /openapi.json, and found {value}"
+        ))
+    })
 }
 
 /// The parameters in a query string.

@@ -20,8 +20,9 @@ use axum::response::{AppendHeaders, IntoResponse, Response};
 use axum::routing::{any, get};
 use axum::{Extension, Router};
 use serde::Serialize;
-use utoipa::OpenApi;
+use utoipa::openapi::RefOr;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
+use utoipa::{IntoParams, OpenApi};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -43,15 +44,28 @@ type Node = Extension<Entrance>;
 #[openapi(
     info(
         title = "kapu",
-        description = "Distributed locks with leases and fencing tokens. Any node answers any call. Send the id of the \
-            cluster in the header `kapu-cluster`, so that nodes of other clusters refuse the call. The header \
-            `kapu-leader-address` of a reply names the node that answers faster. A node looks for a leader \
-            for 10 s, or for the milliseconds in the header `kapu-timeout-ms`. The limits of texts count bytes of UTF-8."
+        description = "Distributed locks with leases and fencing tokens. Any node answers any call. The header \
+            `kapu-leader-address` of a reply names the node that answers faster. The limits of texts count bytes of \
+            UTF-8."
     ),
     security((), ("token" = [])),
     components(schemas(Problem, watch::LockEvent))
 )]
 struct Description;
+
+/// The description of the headers that [`read_headers`] applies.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+#[expect(dead_code, reason = "only the description uses it")]
+struct Headers {
+    /// The `cluster_id` of `/v1/status`. Send it, so that nodes of other clusters refuse the call.
+    #[param(rename = "kapu-cluster", nullable = false)]
+    #[param(min_length = 16, max_length = 16, pattern = "^0*[1-9a-fA-F][0-9a-fA-F]*$")]
+    cluster: Option<String>,
+    /// How long the node looks for a leader, in milliseconds. The default is the maximum.
+    #[param(rename = "kapu-timeout-ms", minimum = 1, maximum = 10_000, nullable = false)]
+    timeout_ms: Option<u32>,
+}
 
 pub fn router() -> Router {
     let (router, mut description) = OpenApiRouter::with_openapi(Description::openapi())
@@ -65,7 +79,14 @@ pub fn router() -> Router {
         .routes(routes!(watch::watch))
         .routes(routes!(cluster::status))
         .split_for_parts();
-    problem::describe(&mut description);
+    let errors = problem::describe(&mut description);
+    let paths = description.paths.paths.values_mut();
+    for call in paths.flat_map(|path| [&mut path.get, &mut path.post]).flatten() {
+        let headers = Headers::into_params(|| None).into_iter().map(RefOr::T);
+        call.parameters.get_or_insert_default().extend(headers);
+        let responses = ["4XX", "5XX"].map(|codes| (codes.to_owned(), errors.clone().into()));
+        call.responses.responses.extend(responses);
+    }
     let token = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
     description
         .components

@@ -90,8 +90,8 @@ impl IntoResponse for Problem {
     }
 }
 
-/// Adds the errors to each call of the description.
-pub fn describe(description: &mut OpenApi) {
+/// Adds the errors to the description, and returns a reference to them.
+pub fn describe(description: &mut OpenApi) -> Ref {
     let kinds = KINDS.map(|(_, status, name, title)| format!("- {status} `urn:kapu:{name}`: {title}."));
     let content = Content::new(Some(Ref::from_schema_name("Problem")));
     let response = ResponseBuilder::new()
@@ -101,11 +101,7 @@ pub fn describe(description: &mut OpenApi) {
     components
         .responses
         .insert("Problem".to_owned(), response.build().into());
-    let paths = description.paths.paths.values_mut();
-    for call in paths.flat_map(|path| [&mut path.get, &mut path.post]).flatten() {
-        let responses = &mut call.responses.responses;
-        responses.extend(["4XX", "5XX"].map(|codes| (codes.to_owned(), Ref::from_response_name("Problem").into())));
-    }
+    Ref::from_response_name("Problem")
 }
 
 impl From<InvalidInput> for Problem {
