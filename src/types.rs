@@ -140,7 +140,7 @@ pub fn list_nodes<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
 
 /// The text is not a cluster id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a cluster id; give 16 hexadecimal digits, as printed by `kapu status`")]
+#[error("{0:?} is not a cluster id; give the 16 hexadecimal digits that `kapu status` prints")]
 pub struct BadClusterId(String);
 
 impl fmt::Display for ClusterId {

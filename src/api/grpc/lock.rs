@@ -39,12 +39,8 @@ fn cluster_of(metadata: &MetadataMap) -> Result<ClusterId, Status> {
     let Some(value) = metadata.get(CLUSTER_KEY) else {
         return Ok(ClusterId::default());
     };
-    let cluster = value.to_str().ok().and_then(|text| text.parse().ok());
-    cluster.ok_or_else(|| {
-        invalid_input(&format!(
-            "the metadata {CLUSTER_KEY} is {value:?}; expected the id of a cluster, as printed by `kapu status`"
-        ))
-    })
+    let cluster = String::from_utf8_lossy(value.as_bytes()).parse();
+    cluster.map_err(|error| invalid_input(&format!("the metadata {CLUSTER_KEY}: {error}")))
 }
 
 #[async_trait]
