@@ -152,6 +152,13 @@ def test_the_history_continues_after_the_tab_was_hidden(node, visit):
     shows(page, "details", "granted")
 
 
+def test_the_history_of_a_session_does_not_claim_to_be_complete(node, visit):
+    take(node, ".session/1/worker", "a")
+    page = visit(node, "#lock=.session/1/worker")
+    shows(page, "events", "has recorded")
+    shows(page, "details", "not recorded")
+
+
 def test_an_operator_moves_a_leader(node, visit):
     page = visit(node)
     click(page, "partitions", "Move…")

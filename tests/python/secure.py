@@ -17,8 +17,8 @@ class User:
         self.metadata = list(self.headers.items())
         self.options = {"headers": self.headers} | (tls_options(folder) if folder else {})
 
-    def channel(self, address):
-        options = [("grpc.use_local_subchannel_pool", 1)]
+    def channel(self, address, *options):
+        options = [("grpc.use_local_subchannel_pool", 1), *options]
         if not self.folder:
             return grpc.insecure_channel(address, options)
         paths = [self.folder / name for name in ("ca.crt", "tls.key", "tls.crt")]

@@ -340,3 +340,11 @@ def test_another_web_site_cannot_read_locks(cluster):
     """Symptom: a site that pointed its name to 127.0.0.1 could list all holders through the browser of a visitor."""
     for host, status in ("evil.example:2070", 403), ("a{b.example", 403), ("localhost:2070", 200), ("[::1]", 200):
         assert cluster.nodes[0].send("GET", "/v1/locks", headers={"Host": host}).status_code == status
+
+
+def test_a_channel_with_a_list_of_addresses_works_with_tls(secure, name):
+    addresses = "ipv4:///" + ",".join(secure.addresses)
+    # Otherwise the client would look for the whole list in the certificate.
+    with secure.admin.channel(addresses, ("grpc.ssl_target_name_override", "127.0.0.1")) as channel:
+        get = lock_pb2_grpc.LockServiceStub(channel).Get
+        poll(lambda: get.future(lock_pb2.GetRequest(resource=name), timeout=TIMEOUT), lambda call: not call.exception())
