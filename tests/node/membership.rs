@@ -18,7 +18,10 @@ async fn a_fourth_node_joins_and_the_leader_leaves() {
     let mut cluster = Cluster::start(3).await;
     cluster.replicate("a").await;
     let fourth = cluster.join(cluster.builder(4)).await;
-    assert_eq!(fourth.wait_for_leader(P).await.unwrap().0, cluster.leader().await);
+    // After a node has joined, the planner may move the leader.
+    while fourth.wait_for_leader(P).await.unwrap().0 != cluster.leader().await {
+        tokio::task::yield_now().await;
+    }
 
     let leader = cluster.leader().await;
     let failed = cluster.node(leader).failed();
