@@ -16,8 +16,8 @@ use crate::node::roster::NodeRoster;
 use crate::partition::mailbox::Inbox;
 use crate::partition::room::StateBytes;
 use crate::partition::{Actor, Core, EventLoop, Mailbox, Shared};
-use crate::raft::{self, DurableLog, EntryReader, Membership, Position, Raft};
-use crate::storage::{self, LogStore, StateMark, StorageError};
+use crate::raft::{self, EntryReader, Membership, Position, Raft};
+use crate::storage::{self, LogStore, StorageError};
 use crate::types::{Index, NodeId, PartitionId};
 
 /// The parameters for the start of the partitions.
@@ -81,9 +81,9 @@ impl ActorStart<'_> {
     ) -> Result<Actor, StorageError> {
         let mut machine = (self.shared.snapshots.new_machine)(partition);
         let mut restore = |key: &[u8], value: &[u8]| machine.restore(key, value).map_err(|error| error.to_string());
-        let storage::Loaded { mark, installed } = self.shared.state.load(partition, &mut restore)?;
+        let loaded = self.shared.state.load(partition, &mut restore)?;
         let storage::Recovered { hard_state, log } = self.shared.log.recover(partition)?;
-        let log = fit_log(partition, log, &mark, installed)?;
+        let (log, mark) = (storage::fit_log(partition, (log, "the log"), &loaded)?, loaded.mark);
         let config = raft::Config {
             id: self.config.node_id,
             heartbeat_ticks: self.config.heartbeat_ticks,
@@ -167,33 +167,6 @@ fn publish_restored(feed: &Feed, partition: PartitionId, through: Index) {
             is_snapshot: false,
         });
     }
-}
-
-/// Checks that rows and log match: the rows must not be ahead of the log, and the log must not start after the rows.
-/// There is one exception: the rows of an installed snapshot, if the node crashed before the old log was replaced. The
-/// log then starts anew after the snapshot.
-fn fit_log(
-    partition: PartitionId,
-    log: DurableLog,
-    mark: &StateMark,
-    installed: bool,
-) -> Result<DurableLog, StorageError> {
-    let applied = mark.applied.index;
-    if installed && !log.has(mark.applied) {
-        return Ok(DurableLog::after_snapshot(mark.applied));
-    }
-    if (log.base.index..=log.last.index).contains(&applied) {
-        return Ok(log);
-    }
-    let reason = format!(
-        "it contains partition {partition} up to entry {applied}, but the log has the entries {} to {}",
-        log.base.index.next(),
-        log.last.index
-    );
-    Err(StorageError::Corrupt {
-        file: "state.redb".into(),
-        reason,
-    })
 }
 
 /// Reads older log entries of a partition for Raft.

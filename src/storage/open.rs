@@ -1,7 +1,10 @@
 //! Opening a data directory: its files are compared with the identity of the node and with each other.
 //!
 //! If the directory may belong to another node, the node does not start, and the error contains both values. Each start
-//! first stores a new incarnation, so that two runs of a node can always be distinguished.
+//! stores a new incarnation, so that two runs of a node can always be distinguished. It does that only after all
+//! checks: otherwise a start that is refused for an old file would make the right file look old, too.
+
+mod checks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,10 +17,10 @@ use super::file::created_us;
 use super::log::{CollectBounds, Logs};
 use super::redb::database::NamedDatabase;
 use super::redb::last_run::LastRun;
-use super::redb::log_file::{LogFile, lost_log};
+use super::redb::log_file::LogFile;
 use super::redb::meta::Meta;
 use super::redb::state::RedbState;
-use super::redb::{LOG_FILE, STATE_FILE, state_file};
+use super::redb::{LOG_FILE, STATE_FILE};
 use super::{FailureHandler, Founded, LastCommit, LogStore, Origin, PeerLife, Remember, StateStore, StorageError};
 use crate::clock::BoxFuture;
 use crate::config::LogEngine;
@@ -25,6 +28,8 @@ use crate::env::Env;
 use crate::limits;
 use crate::raft::Membership;
 use crate::types::{ClusterId, Incarnation, NodeId, PartitionId, PastLife, StorageId};
+pub(crate) use checks::fit_log;
+use checks::{check_commits, check_copy, check_epoch, check_marks, check_no_engine, check_state};
 
 /// The identity of a node, which its data directory must match.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,6 +81,8 @@ pub struct Options {
     pub log_blob_bytes_max: usize,
     /// The maximum number of obsolete rows that one transaction removes.
     pub leftover_rows_max: usize,
+    /// Whether the rows of each partition must fit its log. Those of a node always do.
+    pub checks_marks: bool,
     /// Why the directory is opened.
     pub purpose: Purpose,
 }
@@ -99,7 +106,8 @@ pub enum Purpose {
     RunOnCopy,
     /// A node starts with `--ignore-refusal`.
     RunDespiteRefusal,
-    /// A command reads the directory of a stopped node.
+    /// A command reads the directory of a stopped node. This is no start: there is no incarnation, and nothing may be
+    /// written.
     Inspect,
     /// A command prepares the directory for a new cluster.
     Recover,
@@ -114,6 +122,7 @@ impl Default for Options {
             log_blobs_max: limits::LOG_BLOBS_MAX,
             log_blob_bytes_max: limits::LOG_BLOB_BYTES_MAX,
             leftover_rows_max: limits::LEFTOVER_ROWS_MAX,
+            checks_marks: false,
             purpose: Purpose::Run,
         }
     }
@@ -254,41 +263,39 @@ pub fn open_with(
 ) -> Result<Opened, StorageError> {
     let log = NamedDatabase::open(&*env.disk, LOG_FILE, options.log_cache_bytes)?;
     begin_new(env, &log)?;
-    let start = start_log(env, &log, identity, &options)?;
+    let (stored, blobs) = open_log(env, &log, identity, &options)?;
     let state = NamedDatabase::open(&*env.disk, STATE_FILE, options.state_cache_bytes)?;
-    check_state(&log, &state, identity, &start)?;
-    if !start.has_state {
+    check_state(&log, &state, identity, &stored)?;
+    if !stored.has_state {
         remember_state(&log)?;
     }
-    let starts = start.incarnation.starts();
-    if start.earlier.iter().any(|life| life.incarnation.starts() >= starts) {
-        return Err(log.corrupt(format!("start {starts} of the node does not follow its earlier starts")));
+    let (log, scanned) = LogFile::load(log, blobs, identity.logs())?;
+    if options.checks_marks {
+        check_marks(&log, &state)?;
     }
+    let (incarnation, earlier) = match options.purpose {
+        Purpose::Inspect => Default::default(),
+        _ => count_start(env, &log, stored.blobs_created)?,
+    };
     let on_failure = once(on_failure);
     let bounds = CollectBounds {
         blobs_max: options.log_blobs_max,
         bytes_max: options.log_blob_bytes_max,
     };
-    let (log, log_closed) = Logs::start(
-        env,
-        (log, start.engine, start.blobs),
-        identity.logs(),
-        bounds,
-        Arc::clone(&on_failure),
-    )?;
+    let (log, log_closed) = Logs::start(env, stored.engine, (log, scanned), bounds, Arc::clone(&on_failure));
     let (state, state_closed) = RedbState::start(env, state, options.leftover_rows_max, on_failure)?;
     Ok(Opened {
         last_commit: log.last_commit(),
         remember: log.remember(),
         log: Arc::new(log),
         state: Arc::new(state),
-        storage_id: start.storage_id,
-        incarnation: start.incarnation,
-        earlier: start.earlier,
-        peers: start.peers,
-        doubts: start.doubts,
-        origin: start.origin,
-        initial_membership: start.initial_membership,
+        storage_id: stored.storage_id,
+        incarnation,
+        earlier,
+        peers: stored.peers,
+        doubts: stored.doubts,
+        origin: stored.origin,
+        initial_membership: stored.initial_membership,
         closed: Box::pin(async move {
             // An error says that the task was dropped, and with it the file.
             let _ = log_closed.await;
@@ -311,24 +318,28 @@ fn begin_new(env: &Env, log: &NamedDatabase) -> Result<(), StorageError> {
     log.commit(transaction)
 }
 
-/// The metadata in the log's file at this start.
-struct Start {
+/// The metadata in the log's file before this start.
+struct Stored {
     storage_id: StorageId,
-    incarnation: Incarnation,
-    earlier: Vec<PastLife>,
     peers: BTreeMap<NodeId, PeerLife>,
     doubts: BTreeSet<NodeId>,
     origin: Origin,
     initial_membership: Membership,
     has_state: bool,
     engine: LogEngine,
-    blobs: Box<dyn Blobs>,
+    /// When the file of the blobs was created, if the file system knows it.
+    blobs_created: Option<u64>,
 }
 
-fn start_log(env: &Env, log: &NamedDatabase, identity: &Identity, options: &Options) -> Result<Start, StorageError> {
+fn open_log(
+    env: &Env,
+    log: &NamedDatabase,
+    identity: &Identity,
+    options: &Options,
+) -> Result<(Stored, Box<dyn Blobs>), StorageError> {
     let transaction = log.begin_write()?;
     LogFile::create_tables(log, &transaction)?;
-    let start = {
+    let opened = {
         let mut meta = Meta::open(log, &transaction)?;
         let storage_id = meta.check_format()?;
         if !matches!(options.purpose, Purpose::Inspect | Purpose::Recover) && meta.recovering()?.is_some() {
@@ -354,124 +365,53 @@ fn start_log(env: &Env, log: &NamedDatabase, identity: &Identity, options: &Opti
         let starts = meta.starts()?;
         let blobs = LogFile::open_blobs(&*env.disk, log, &transaction, (storage_id, starts == 0), engine)?;
         check_epoch(log, &*blobs, starts)?;
-        let last_blob = blobs.seqs().end - 1;
         let at_last_start = meta.lives()?.last().map_or(0, |life| life.commits);
-        let mut last_run = LastRun::open(log, &transaction)?;
+        let last_run = LastRun::open(log, &transaction)?;
         check_commits(&*blobs, at_last_start.max(last_run.last_blob()?))?;
         let file = env.disk.directory().map(|directory| directory.join(engine.file()));
-        last_run.start(file.and_then(|file| created_us(&file)), last_blob)?;
-        check_original(env, &mut last_run, options.purpose)?;
-        let incarnation = meta.count_start(env.rng("incarnation").random(), last_blob)?;
-        blobs.start(incarnation.starts())?;
-        Start {
+        let blobs_created = file.and_then(|file| created_us(&file));
+        if last_run.is_copy(blobs_created)? {
+            check_copy(env, options.purpose)?;
+        }
+        let stored = Stored {
             storage_id,
             origin: meta.origin()?,
-            incarnation,
             engine,
-            blobs,
-            earlier: meta.lives()?,
+            blobs_created,
             initial_membership: meta.initial_membership()?,
             peers: meta.peers()?,
             doubts: meta.doubts()?,
             has_state: meta.has_state()?,
-        }
+        };
+        (stored, blobs)
     };
     log.commit(transaction)?;
-    Ok(start)
+    Ok(opened)
 }
 
-/// Checks that a new log does not replace one that was lost. Its file is always created before those of the engines.
-fn check_no_engine(env: &Env, meta: &Meta<'_>) -> Result<(), StorageError> {
-    let Some(directory) = env.disk.directory() else {
-        return Ok(());
+/// Stores a new incarnation in both files of the log. Returns it, and the earlier ones.
+fn count_start(
+    env: &Env,
+    log: &LogFile,
+    blobs_created: Option<u64>,
+) -> Result<(Incarnation, Vec<PastLife>), StorageError> {
+    let (database, last_blob) = (log.database(), log.blobs().seqs().end - 1);
+    let transaction = database.begin_write()?;
+    LastRun::open(database, &transaction)?.start(blobs_created, last_blob)?;
+    let (incarnation, earlier) = {
+        let mut meta = Meta::open(database, &transaction)?;
+        (
+            meta.count_start(env.rng("incarnation").random(), last_blob)?,
+            meta.lives()?,
+        )
     };
-    let mut engines = LogEngine::ALL.into_iter();
-    match engines.find(|engine| directory.join(engine.file()).exists()) {
-        Some(engine) => Err(lost_log(meta.database, engine)),
-        None => Ok(()),
+    let starts = incarnation.starts();
+    if earlier.iter().any(|life| life.incarnation.starts() >= starts) {
+        return Err(database.corrupt(format!("start {starts} of the node does not follow its earlier starts")));
     }
-}
-
-/// Checks that the two files of the log are of the same time. An interrupted start may have reached only the blobs.
-fn check_epoch(log: &NamedDatabase, blobs: &dyn Blobs, starts: u64) -> Result<(), StorageError> {
-    let epoch = blobs.last_epoch();
-    if epoch < starts {
-        let reason = format!("it is missing, empty or too old, but according to {LOG_FILE} it was written before");
-        return Err(StorageError::corrupt(blobs.file(), reason));
-    }
-    if epoch > starts + 1 {
-        let reason = format!("it is older than {}", blobs.file());
-        return Err(log.corrupt(reason));
-    }
-    Ok(())
-}
-
-/// Checks that the blobs reach the last group commit that an earlier start or stop has recorded.
-fn check_commits(blobs: &dyn Blobs, recorded: u64) -> Result<(), StorageError> {
-    let last = blobs.seqs().end - 1;
-    if last < recorded {
-        let reason = format!(
-            "it ends at group commit {last}, but {LOG_FILE} has recorded {recorded}, so it is damaged or an older copy"
-        );
-        return Err(StorageError::corrupt(blobs.file(), reason));
-    }
-    Ok(())
-}
-
-/// Checks that the directory is no copy that may lack the last commits.
-fn check_original(env: &Env, last_run: &mut LastRun<'_>, purpose: Purpose) -> Result<(), StorageError> {
-    if !last_run.is_copy()? {
-        return Ok(());
-    }
-    match purpose {
-        Purpose::Run => Err(StorageError::Copied {
-            directory: env.disk.location(),
-        }),
-        Purpose::Inspect => Ok(()),
-        Purpose::RunOnCopy | Purpose::Recover => last_run.accept_copy(),
-        Purpose::RunDespiteRefusal => {
-            tracing::warn!(
-                "this data directory is a copy that may lack the latest locks; it is used because of --ignore-refusal"
-            );
-            last_run.accept_copy()
-        }
-    }
-}
-
-fn check_state(
-    log: &NamedDatabase,
-    state: &NamedDatabase,
-    identity: &Identity,
-    start: &Start,
-) -> Result<(), StorageError> {
-    let transaction = state.begin_write()?;
-    {
-        let mut meta = Meta::open(state, &transaction)?;
-        let is_new = meta.is_new()?;
-        if is_new && start.has_state {
-            let reason = format!("it is empty, but according to {LOG_FILE} it was written before");
-            return Err(state.corrupt(reason));
-        }
-        if is_new {
-            meta.begin(start.storage_id)?;
-        }
-        let found = meta.check_format()?;
-        if found != start.storage_id && !start.has_state {
-            let reason = format!("it was missing or empty, but {STATE_FILE} was written before");
-            return Err(log.corrupt(reason));
-        }
-        if found != start.storage_id {
-            return Err(state.mismatch(format!(
-                "belongs to storage {found}, but {LOG_FILE} belongs to storage {}: the two files come from different directories",
-                start.storage_id
-            )));
-        }
-        // The log's file decides which node the directory belongs to. An interrupted change may have reached only that
-        // one.
-        meta.bind(identity)?;
-    }
-    state_file::create_tables(state, &transaction)?;
-    state.commit(transaction)
+    log.start(starts)?;
+    database.commit(transaction)?;
+    Ok((incarnation, earlier))
 }
 
 fn remember_state(log: &NamedDatabase) -> Result<(), StorageError> {

@@ -362,6 +362,50 @@ async fn a_copy_is_accepted_after_a_clean_stop_and_on_request_after_a_crash() {
     copy.starts().await;
 }
 
+/// Symptom: after a start with an old file was refused, the right file was refused too, and the locks were lost.
+#[tokio::test]
+async fn the_right_file_can_be_put_back_after_an_old_one_was_refused() {
+    for is_overwritten in [false, true] {
+        if !is_overwritten && !can_recognize_copies() {
+            continue;
+        }
+        let single = Single::new();
+        let [file, right] = [single.data().join("log.blobs"), single.directory.path().join("right")];
+        let mut node = single.start().await;
+        node.signal(Signal::STOP);
+        let old = single.copy().directory;
+        node.signal(Signal::CONT);
+        let token = single.token("held").await;
+        // Only a state that is ahead of the log shows that a file was overwritten. Its first write is complete when the
+        // second one begins.
+        for name in ["saved-1", "saved-2"].into_iter().filter(|_| is_overwritten) {
+            single.token(name).await;
+            let is_saved = || {
+                contents(&single.data().join("state.redb"))
+                    .windows(name.len())
+                    .any(|bytes| bytes == name.as_bytes())
+            };
+            until("the state has the lock", async || is_saved().then_some(())).await;
+        }
+        node.kill();
+
+        let put = |from: &Path, to: &Path| match is_overwritten {
+            true => std::fs::copy(from, to).map(drop).unwrap(),
+            false => std::fs::rename(from, to).unwrap(),
+        };
+        put(&file, &right);
+        put(&old.path().join("data/log.blobs"), &file);
+        single.refuses_with(78, &[], &[]).await;
+        put(&right, &file);
+        let _node = single.start().await;
+        let held = run(kapu().args(["get", "held", "--output=json", "--endpoints", &single.listen])).await;
+        assert!(
+            String::from_utf8_lossy(&held.stdout).contains(&format!("\"fencing_token\":{token}")),
+            "{held:?}"
+        );
+    }
+}
+
 #[tokio::test]
 async fn the_status_shows_the_log_engine_of_the_first_start() {
     let single = Single::new();

@@ -15,12 +15,11 @@ pub use self::collect::{CollectBounds, Saved};
 pub use self::committer::LastCommit;
 use self::committer::{Committer, Job};
 use self::facts::FactWriter;
-use super::redb::database::NamedDatabase;
 use super::redb::log_file::{LogFile, slot};
+use super::redb::scan::Scanned;
 use crate::config::LogEngine;
 use crate::env::Env;
 use crate::raft::{Entry, Position};
-use crate::storage::blobs::Blobs;
 use crate::storage::{Completion, Fact, FailureHandler, LogStore, LogWrite, Recovered, Remember, StorageError};
 use crate::types::{Index, PartitionId};
 
@@ -37,18 +36,14 @@ pub struct Logs {
 }
 
 impl Logs {
-    /// Scans the file and starts the tasks that write. The returned receiver completes when the file is closed.
-    ///
-    /// # Errors
-    /// [`StorageError::Corrupt`] with the first damaged blob or row.
+    /// Starts the tasks that write. The returned receiver completes when the file is closed.
     pub fn start(
         env: &Env,
-        (database, engine, blobs): (NamedDatabase, LogEngine, Box<dyn Blobs>),
-        partitions: u32,
+        engine: LogEngine,
+        (file, scanned): (LogFile, Scanned),
         bounds: CollectBounds,
         on_failure: FailureHandler,
-    ) -> Result<(Self, oneshot::Receiver<()>), StorageError> {
-        let (file, scanned) = LogFile::load(database, blobs, partitions)?;
+    ) -> (Self, oneshot::Receiver<()>) {
         let collector = Collector::new(bounds, scanned);
         let file = Arc::new(file);
         let (queue, jobs) = mpsc::unbounded_channel();
@@ -73,7 +68,7 @@ impl Logs {
         );
         let last_commit = committer.last_commit();
         env.spawn.spawn_blocking("kapu-committer", Box::pin(committer.run()));
-        Ok((
+        (
             Self {
                 engine,
                 file,
@@ -82,7 +77,7 @@ impl Logs {
                 last_commit,
             },
             closed,
-        ))
+        )
     }
 
     /// The number of the last durable commit.

@@ -17,8 +17,6 @@ const FILE_CREATED: &str = "file_created";
 const LAST_BLOB_OF_COPY: &str = "last_blob_of_copy";
 /// Exists from a start until a clean stop.
 const IS_RUNNING: &str = "is_running";
-/// The directory is a copy of one that was not stopped cleanly, and it was not accepted yet.
-const IS_COPY: &str = "is_copy";
 
 /// The table `last_run`, in a transaction. All methods fail if redb fails.
 pub struct LastRun<'t> {
@@ -38,18 +36,18 @@ impl<'t> LastRun<'t> {
         Ok(self.get(LAST_BLOB)?.unwrap_or_default())
     }
 
-    /// Records a start. `created` is the time at which the file of the blobs was created, if the file system knows it.
+    /// Whether the directory is a copy of one that was not stopped cleanly. `created` is the time at which the file of
+    /// the blobs was created, if the file system knows it.
+    pub fn is_copy(&self, created: Option<u64>) -> Result<bool, StorageError> {
+        Ok(self.is_other_file(created)? && self.get(IS_RUNNING)?.is_some())
+    }
+
+    /// Records a start. From now on, a copy counts as the original.
     pub fn start(&mut self, created: Option<u64>, last_blob: u64) -> Result<(), StorageError> {
-        let is_other_file = self
-            .get(FILE_CREATED)?
-            .zip(created)
-            .is_some_and(|(then, now)| then != now);
-        if is_other_file && self.get(IS_RUNNING)?.is_some() {
-            self.set(IS_COPY, Some(1))?;
-        } else if is_other_file {
+        if self.is_other_file(created)? && self.get(IS_RUNNING)?.is_none() {
             self.set(LAST_BLOB_OF_COPY, Some(last_blob))?;
         }
-        // A start that fails, or an inspection, writes no blob. The next start then warns again.
+        // A start that fails writes no blob. The next start then warns again.
         if self.get(LAST_BLOB_OF_COPY)? == Some(last_blob) {
             tracing::warn!(
                 "this data directory is a copy that was made after a clean stop. It is outdated if the node has run since then. A single node, or one with \
@@ -60,21 +58,15 @@ impl<'t> LastRun<'t> {
         self.set(FILE_CREATED, created)
     }
 
-    /// Whether a start has found that the directory is a copy of one that was not stopped cleanly. That stays so until
-    /// [`LastRun::accept_copy`], because an inspection also opens and closes the directory.
-    pub fn is_copy(&self) -> Result<bool, StorageError> {
-        Ok(self.get(IS_COPY)?.is_some())
-    }
-
-    /// From now on, the copy counts as the original.
-    pub fn accept_copy(&mut self) -> Result<(), StorageError> {
-        self.set(IS_COPY, None)
-    }
-
     /// Records a clean stop. From now on, a copy of the directory is complete.
     pub fn stop(&mut self, last_blob: u64) -> Result<(), StorageError> {
         self.set(LAST_BLOB, Some(last_blob))?;
         self.set(IS_RUNNING, None)
+    }
+
+    fn is_other_file(&self, created: Option<u64>) -> Result<bool, StorageError> {
+        let times = self.get(FILE_CREATED)?.zip(created);
+        Ok(times.is_some_and(|(then, now)| then != now))
     }
 
     fn get(&self, name: &str) -> Result<Option<u64>, StorageError> {

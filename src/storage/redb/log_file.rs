@@ -8,6 +8,7 @@
 //! The state of the log results from `parts`, then `rewrite`, then all blobs in order. Damage is never repaired or
 //! skipped: if a blob is missing or damaged, the error contains its number.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use redb::{ReadTransaction, ReadableTable as _, TableDefinition, WriteTransaction};
@@ -39,6 +40,8 @@ pub struct LogFile {
     database: NamedDatabase,
     blobs: Box<dyn Blobs>,
     indexes: RwLock<Vec<LogIndex>>,
+    /// False in an inspection.
+    has_started: AtomicBool,
 }
 
 impl LogFile {
@@ -94,11 +97,23 @@ impl LogFile {
         }
     }
 
-    /// Records a clean stop, for the checks of the next start.
+    /// Begins an epoch. After this, blobs may be written.
+    ///
+    /// # Errors
+    /// As [`Blobs::start`].
+    pub fn start(&self, epoch: u64) -> Result<(), StorageError> {
+        self.has_started.store(true, Relaxed);
+        self.blobs.start(epoch)
+    }
+
+    /// Records a clean stop, for the checks of the next start. The end of an inspection is none.
     ///
     /// # Errors
     /// [`StorageError`] if redb fails.
     pub fn record_stop(&self) -> Result<(), StorageError> {
+        if !self.has_started.load(Relaxed) {
+            return Ok(());
+        }
         let transaction = self.database.begin_write()?;
         LastRun::open(&self.database, &transaction)?.stop(self.blobs.seqs().end - 1)?;
         self.database.commit(transaction)
@@ -131,6 +146,7 @@ impl LogFile {
                 database,
                 blobs,
                 indexes: RwLock::new(indexes),
+                has_started: AtomicBool::new(false),
             },
             found,
         ))

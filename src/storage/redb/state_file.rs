@@ -38,6 +38,15 @@ pub fn create_tables(database: &NamedDatabase, transaction: &WriteTransaction) -
     Ok(())
 }
 
+/// The mark of a partition, without its rows.
+///
+/// # Errors
+/// [`StorageError`] if redb fails, or if the mark is damaged.
+pub fn read_mark(database: &NamedDatabase, partition: PartitionId) -> Result<Loaded, StorageError> {
+    let transaction = &database.begin_read()?;
+    Ok(View { database, transaction }.live(partition)?.1)
+}
+
 /// The live generation of a partition; zero if nothing was written yet.
 pub(super) fn live_generation(
     database: &NamedDatabase,

@@ -1,0 +1,139 @@
+//! Compares the files of a data directory with each other.
+
+use super::{Identity, Purpose, Stored};
+use crate::config::LogEngine;
+use crate::env::Env;
+use crate::raft::DurableLog;
+use crate::storage::blobs::Blobs;
+use crate::storage::redb::database::NamedDatabase;
+use crate::storage::redb::log_file::{LogFile, lost_log};
+use crate::storage::redb::meta::Meta;
+use crate::storage::redb::{LOG_FILE, STATE_FILE, state_file};
+use crate::storage::{Loaded, StorageError};
+use crate::types::PartitionId;
+
+const PUT_BACK: &str = "If a file of the data directory was moved or replaced, put it back, and do nothing else";
+
+/// Checks that a new log does not replace one that was lost. Its file is always created before those of the engines.
+pub(super) fn check_no_engine(env: &Env, meta: &Meta<'_>) -> Result<(), StorageError> {
+    let Some(directory) = env.disk.directory() else {
+        return Ok(());
+    };
+    let mut engines = LogEngine::ALL.into_iter();
+    match engines.find(|engine| directory.join(engine.file()).exists()) {
+        Some(engine) => Err(lost_log(meta.database, engine)),
+        None => Ok(()),
+    }
+}
+
+/// Checks that the two files of the log are of the same time. An interrupted start may have reached only the blobs.
+pub(super) fn check_epoch(log: &NamedDatabase, blobs: &dyn Blobs, starts: u64) -> Result<(), StorageError> {
+    let epoch = blobs.last_epoch();
+    if epoch < starts {
+        let reason =
+            format!("it is missing, empty or too old, but according to {LOG_FILE} it was written before. {PUT_BACK}");
+        return Err(StorageError::corrupt(blobs.file(), reason));
+    }
+    if epoch > starts + 1 {
+        let reason = format!("it is older than {}", blobs.file());
+        return Err(log.corrupt(reason));
+    }
+    Ok(())
+}
+
+/// Checks that the blobs reach the last group commit that an earlier start or stop has recorded.
+pub(super) fn check_commits(blobs: &dyn Blobs, recorded: u64) -> Result<(), StorageError> {
+    let last = blobs.seqs().end - 1;
+    if last < recorded {
+        let reason = format!(
+            "it ends at group commit {last}, but {LOG_FILE} has recorded {recorded}, so it is damaged or an older copy"
+        );
+        return Err(StorageError::corrupt(blobs.file(), reason));
+    }
+    Ok(())
+}
+
+/// Checks that a copy that may lack the last commits can be used for this purpose.
+pub(super) fn check_copy(env: &Env, purpose: Purpose) -> Result<(), StorageError> {
+    match purpose {
+        Purpose::Run => Err(StorageError::Copied {
+            directory: env.disk.location(),
+        }),
+        Purpose::Inspect | Purpose::RunOnCopy | Purpose::Recover => Ok(()),
+        Purpose::RunDespiteRefusal => {
+            tracing::warn!(
+                "this data directory is a copy that may lack the latest locks; it is used because of --ignore-refusal"
+            );
+            Ok(())
+        }
+    }
+}
+
+/// Checks that the state's file belongs to this log, and initialises it if it is new.
+pub(super) fn check_state(
+    log: &NamedDatabase,
+    state: &NamedDatabase,
+    identity: &Identity,
+    stored: &Stored,
+) -> Result<(), StorageError> {
+    let transaction = state.begin_write()?;
+    {
+        let mut meta = Meta::open(state, &transaction)?;
+        let is_new = meta.is_new()?;
+        if is_new && stored.has_state {
+            let reason = format!("it is empty, but according to {LOG_FILE} it was written before");
+            return Err(state.corrupt(reason));
+        }
+        if is_new {
+            meta.begin(stored.storage_id)?;
+        }
+        let found = meta.check_format()?;
+        if found != stored.storage_id && !stored.has_state {
+            let reason = format!("it was missing or empty, but {STATE_FILE} was written before");
+            return Err(log.corrupt(reason));
+        }
+        if found != stored.storage_id {
+            return Err(state.mismatch(format!(
+                "belongs to storage {found}, but {LOG_FILE} belongs to storage {}: the two files come from different directories",
+                stored.storage_id
+            )));
+        }
+        // The log's file decides which node the directory belongs to. An interrupted change may have reached only that
+        // one.
+        meta.bind(identity)?;
+    }
+    state_file::create_tables(state, &transaction)?;
+    state.commit(transaction)
+}
+
+/// Checks that the rows of each partition fit its log.
+pub(super) fn check_marks(log: &LogFile, state: &NamedDatabase) -> Result<(), StorageError> {
+    for (partition, index) in (0..).map(PartitionId).zip(log.indexes().iter()) {
+        let loaded = state_file::read_mark(state, partition)?;
+        fit_log(partition, (index.recovered().log, log.blobs().file()), &loaded)?;
+    }
+    Ok(())
+}
+
+/// Checks that rows and log match: the rows must not be ahead of the log, and the log must not start after the rows.
+/// There is one exception: the rows of an installed snapshot, if the node crashed before the old log was replaced. The
+/// log then starts anew after the snapshot.
+pub fn fit_log(
+    partition: PartitionId,
+    (log, log_file): (DurableLog, &str),
+    Loaded { mark, installed }: &Loaded,
+) -> Result<DurableLog, StorageError> {
+    let applied = mark.applied.index;
+    if *installed && !log.has(mark.applied) {
+        return Ok(DurableLog::after_snapshot(mark.applied));
+    }
+    let (first, last) = (log.base.index.next(), log.last.index);
+    let reason = format!(
+        "{STATE_FILE} contains partition {partition} up to entry {applied}, but the log has the entries {first} to {last}. {PUT_BACK}"
+    );
+    match applied {
+        _ if applied < log.base.index => Err(StorageError::corrupt(STATE_FILE, reason)),
+        _ if applied > last => Err(StorageError::corrupt(log_file, reason)),
+        _ => Ok(log),
+    }
+}
