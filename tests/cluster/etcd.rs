@@ -2,14 +2,15 @@
 
 #![expect(clippy::unwrap_used, reason = "the helpers are part of the tests")]
 
+#[path = "etcd/election.rs"]
+mod election;
+
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 
 use bytes::Bytes;
-use etcd_client::{
-    Client, Error, LeaseGrantOptions, LeaseTimeToLiveOptions, LockOptions, LockResponse, ProclaimOptions, ResignOptions,
-};
+use etcd_client::{Client, Error, LeaseGrantOptions, LeaseTimeToLiveOptions, LockOptions, LockResponse};
 use http_body_util::{BodyExt as _, Full};
 use kapu::client::proxy::{LeaseId, Proxy};
 use kapu::limits;
@@ -131,57 +132,6 @@ async fn waiters_keep_their_order_while_the_leader_fails() {
         assert_eq!(id, handle.id());
         assert!(held.header().unwrap().revision() > before.header().unwrap().revision());
     }
-}
-
-#[tokio::test]
-async fn an_election_continues_while_the_leader_of_its_partition_fails() {
-    let mut cluster = Cluster::start(3).await;
-    let (node, mut client) = at_follower(&cluster, "e").await;
-    assert!(
-        client
-            .leader("e")
-            .await
-            .unwrap_err()
-            .to_string()
-            .contains("election: no leader")
-    );
-    let (first, second) = (grant(&client, 600).await, grant(&client, 600).await);
-    let mut other = client.clone();
-    let (mut observed, mut won) = tokio::try_join!(other.observe("e"), client.campaign("e", "one", first)).unwrap();
-    let mut next = async || {
-        observed
-            .message()
-            .await
-            .unwrap()
-            .unwrap()
-            .kv()
-            .unwrap()
-            .value()
-            .to_vec()
-    };
-    let leader = won.take_leader().unwrap();
-    assert_eq!(next().await, b"one");
-    let as_leader = || Some(ProclaimOptions::new().with_leader(leader.clone()));
-    client.proclaim([0xff, 0], as_leader()).await.unwrap();
-    client.campaign("e", "again", first).await.unwrap();
-    assert_eq!([next().await, next().await], [&[0xff, 0][..], b"again"]);
-    let found = client.leader("e").await.unwrap().take_kv().unwrap();
-    assert_eq!(
-        (found.key(), found.lease(), found.create_revision()),
-        (leader.key(), first, leader.rev())
-    );
-
-    let resign = async {
-        wait_for_waiters(&cluster, "e", 1).await;
-        cluster.kill(node);
-        client
-            .resign(Some(ResignOptions::new().with_leader(leader.clone())))
-            .await
-    };
-    tokio::try_join!(other.campaign("e", "two", second), resign).unwrap();
-    assert_eq!(next().await, b"two");
-    let late = client.proclaim("late", as_leader()).await.unwrap_err();
-    assert!(late.to_string().contains("election: not leader"), "{late}");
 }
 
 #[tokio::test]

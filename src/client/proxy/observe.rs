@@ -1,12 +1,15 @@
 //! Reports each holder of a lock, and each change of its information.
 //!
 //! Unlike [`crate::client::Observer`], it does not skip a change that is soon followed by another one, as long as the
-//! nodes have the events.
+//! nodes have the events, and after its watch has started.
 
 use super::Proxy;
-use crate::client::{ClientError, Watch};
+use crate::client::{Client, ClientError, Watch};
 use crate::lock::{EventKind, Holder};
 use crate::types::{FencingToken, Info, Owner, Resource};
+
+/// How often a watch is started before a holder is reported without it.
+const STARTS_MAX: usize = 4;
 
 /// The part of a holder that does not change with time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +37,7 @@ impl From<Holder> for Observed {
 pub struct Holders {
     proxy: Proxy,
     resource: Resource,
-    /// `None` at first, and after events were lost.
+    /// `None` until it has started, and after events were lost.
     watch: Option<Watch>,
     last: Option<Observed>,
 }
@@ -70,15 +73,10 @@ impl Holders {
         }
     }
 
-    /// The holder in the next event, if it has one. Without a watch: starts one, and returns the present holder.
+    /// The holder in the next event, if it has one. Without a watch: the present holder.
     async fn look(&mut self) -> Result<Option<Observed>, ClientError> {
         let Some(watch) = &mut self.watch else {
-            let (client, name) = (&self.proxy.client, self.resource.as_str());
-            let only = Some(self.resource.clone());
-            let watch = client.watch_partitions(name, self.proxy.partitions, only).await?;
-            let holder = client.holder(name).await?.filter(|holder| !holder.is_lost);
-            self.watch = Some(watch);
-            return Ok(holder.map(Observed::from));
+            return self.start().await;
         };
         match watch.next().await {
             Ok(event) => {
@@ -97,4 +95,26 @@ impl Holders {
             Err(error) => Err(error),
         }
     }
+
+    /// Starts the watch, and returns the present holder. If the holder changes meanwhile, the first events may be older
+    /// than that one, so the watch is started again. If the changes go on, that is left to the next call.
+    async fn start(&mut self) -> Result<Option<Observed>, ClientError> {
+        let (client, name) = (&self.proxy.client, self.resource.as_str());
+        let mut holder = present_holder(client, name).await?;
+        for _ in 0..STARTS_MAX {
+            let only = Some(self.resource.clone());
+            let watch = client.watch_partitions(name, self.proxy.partitions, only).await?;
+            let before = std::mem::replace(&mut holder, present_holder(client, name).await?);
+            if holder == before {
+                self.watch = Some(watch);
+                break;
+            }
+        }
+        Ok(holder)
+    }
+}
+
+async fn present_holder(client: &Client, name: &str) -> Result<Option<Observed>, ClientError> {
+    let holder = client.holder(name).await?;
+    Ok(holder.filter(|holder| !holder.is_lost).map(Observed::from))
 }
