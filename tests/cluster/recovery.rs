@@ -3,7 +3,7 @@
 use std::process::Output;
 
 use kapu::client::Client;
-use kapu::types::NodeId;
+use kapu::types::{FeatureLevel, NodeId};
 use rustix::process::Signal;
 
 use crate::harness::Cluster;
@@ -101,6 +101,33 @@ async fn each_recovery_skips_tokens() {
         );
         cluster.kill(NodeId(3));
     }
+}
+
+/// Symptom: `LeaseTimeToLive` showed the lease of etcd with its locks, so its client believed that it still led.
+#[tokio::test]
+async fn a_recovery_ends_the_leases_of_etcd() {
+    let mut cluster = Cluster::start(1).await;
+    let connect = async |cluster: &Cluster| etcd_client::Client::connect(cluster.endpoints(), None).await.unwrap();
+    let lease = connect(&cluster).await.lease_grant(600, None).await.unwrap().id();
+    // At the first feature level, a recovery keeps the sessions.
+    let has_level = async || {
+        (cluster.client().await.administrator().status().await[0]
+            .1
+            .as_ref()
+            .ok()?
+            .level
+            == FeatureLevel::CURRENT)
+            .then_some(())
+    };
+    until("the cluster uses all features", has_level).await;
+    cluster.terminate(NodeId(1)).await;
+    let output = recover(&cluster, NodeId(1), &["--yes"]).await;
+    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+    cluster.start_node(NodeId(1));
+    cluster.ready().await;
+    let mut client = connect(&cluster).await;
+    assert_eq!(client.lease_time_to_live(lease, None).await.unwrap().ttl(), -1);
+    assert!(client.leases().await.unwrap().leases().is_empty());
 }
 
 /// Symptom: two clusters granted the same locks. Cause: the other nodes hung during `kapu recover`, and returned.

@@ -153,7 +153,8 @@ impl Proxy {
     async fn lease(&self, id: LeaseId) -> Result<Option<LeaseStatus>, ClientError> {
         let partition = self.home(id);
         let holder = self.client.holder(self.session(id, partition).as_str()).await?;
-        Ok(holder.and_then(|holder| {
+        // A recovery ends all sessions, but keeps them closed.
+        Ok(holder.filter(|holder| !holder.is_lost).and_then(|holder| {
             let (ttl_ms, is_closing) = match Home::decode(&holder.info)? {
                 Home::Open { ttl_ms } => (ttl_ms, false),
                 Home::Closing => (holder.expires_in_ms, true),
@@ -258,8 +259,10 @@ impl Proxy {
     pub async fn leases(&self, count_max: usize) -> Result<Vec<LeaseId>, ClientError> {
         let mut leases = Vec::new();
         for partition in (0..self.partitions).map(PartitionId) {
-            let select =
-                |item: Listed| LeaseId::of_session(item.resource.as_str()).filter(|id| self.home(*id) == partition);
+            let select = |item: Listed| {
+                let id = LeaseId::of_session(item.resource.as_str())?;
+                (self.home(id) == partition && !item.holder.is_lost).then_some(id)
+            };
             self.scan(
                 partition,
                 self.sessions_prefix(partition),
