@@ -3,9 +3,12 @@
 //! The transport polls a stream of replies only while its client reads. A request inside of that stream would never
 //! end, and would count towards the limits that all clients of the node share.
 
+use std::future::ready;
+
 use futures_util::stream::FuturesUnordered;
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
+use futures_util::{Stream, StreamExt as _};
 use tokio::sync::{mpsc, oneshot};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::clock::BoxFuture;
@@ -44,7 +47,8 @@ impl StreamTask {
     }
 }
 
-/// Replies in any order. An error ends the stream, and the end of the stream cancels its requests.
+/// Replies in any order. An error ends the stream, and the end of the stream cancels its requests. But if a request
+/// cannot be read, the earlier ones get their replies first.
 pub fn answer_each<R, T: Send + 'static, F: Future<Output = Result<T, Status>> + Send + 'static>(
     task: StreamTask,
     requests: impl Stream<Item = Result<R, Status>>,
@@ -59,7 +63,13 @@ pub fn answer_each<R, T: Send + 'static, F: Future<Output = Result<T, Status>> +
                 .map_err(|_| Status::unknown("the node dropped the request"))?
         }
     };
-    requests.map_ok(start).try_buffer_unordered(limits::STREAM_REQUESTS_MAX)
+    let (broken, error) = mpsc::channel(1);
+    let readable = requests.scan(broken, |broken, request| {
+        // The error is the last item, so there is room for it.
+        ready(request.map_err(|error| broken.try_send(error)).ok())
+    });
+    let replies = readable.map(start).buffer_unordered(limits::STREAM_REQUESTS_MAX);
+    replies.chain(ReceiverStream::new(error).map(Err))
 }
 
 #[cfg(test)]
@@ -109,5 +119,14 @@ mod tests {
         second.send(2).unwrap();
         assert_eq!(Box::pin(replies).next().await.unwrap().unwrap(), 2);
         first.closed().await;
+    }
+
+    /// Symptom: after a request of Kahuna that was too large, earlier callers held locks and were not told.
+    #[tokio::test]
+    async fn a_request_that_cannot_be_read_ends_the_stream_after_the_earlier_replies() {
+        let requests = stream::iter([Ok(1), Err(Status::out_of_range("too large")), Ok(3)]);
+        let replies = answer_each(StreamTask::start(&TokioSpawn), requests, async |number| Ok(number));
+        let replies: Vec<_> = replies.map(|reply| reply.map_err(|error| error.code())).collect().await;
+        assert_eq!(replies, [Ok(1), Err(tonic::Code::OutOfRange)]);
     }
 }
