@@ -10,7 +10,7 @@ use crate::error::{AdminError, RequestError};
 use crate::lock::{Outcome, Request};
 use crate::service::{Forwarder, LockHandle, OutcomeCallback};
 use crate::status::NodeStatus;
-use crate::types::{ClusterId, PartitionId};
+use crate::types::{ClusterId, PartitionId, Term};
 
 pub const DROPPED: RequestError = RequestError::Unknown("the node dropped the request without an outcome");
 
@@ -36,6 +36,10 @@ pub trait Backend: Send + Sync + 'static {
     }
     /// Checks that the node accepts requests for this cluster.
     fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError>;
+    /// As [`LockHandle::check_term`]. Only requests of other nodes have a term.
+    fn check_term(&self, _request: &Request, _term: Term) -> Result<(), RequestError> {
+        Ok(())
+    }
     /// The cluster of the node. Until it is known, the node accepts requests for any cluster.
     fn cluster(&self) -> Option<ClusterId>;
     /// The number of partitions of the cluster.
@@ -57,6 +61,10 @@ impl Backend for LockHandle {
 
     fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {
         Self::check_cluster(self, cluster)
+    }
+
+    fn check_term(&self, request: &Request, term: Term) -> Result<(), RequestError> {
+        Self::check_term(self, request, term)
     }
 
     fn cluster(&self) -> Option<ClusterId> {

@@ -27,7 +27,7 @@ use crate::security::Access;
 use crate::service::{OutcomeCallback, TIMEOUT_DEFAULT};
 use crate::status::NodeStatus;
 use crate::trace;
-use crate::types::{ClusterId, NodeId, PartitionId, Resource};
+use crate::types::{ClusterId, NodeId, PartitionId, Resource, Term};
 use crate::wire::timeout_for_node;
 
 /// The header or metadata with the cluster that a call is for.
@@ -197,6 +197,11 @@ impl Entrance {
     /// As [`super::Backend::check_cluster`].
     pub fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {
         self.port.backend.check_cluster(cluster)
+    }
+
+    /// As [`super::Backend::check_term`].
+    pub fn check_term(&self, request: &Request, term: Term) -> Result<(), RequestError> {
+        self.port.backend.check_term(request, term)
     }
 
     /// Checks the cluster of a request that may be forwarded. A node without a cluster refuses it, because the node may

@@ -10,7 +10,7 @@ use crate::admin::AdminCaller;
 use crate::clock::BoxFuture;
 use crate::error::CallError;
 use crate::lock::{ForcedRelease, Outcome, Request};
-use crate::types::ClusterId;
+use crate::types::{ClusterId, Term};
 
 /// Learns of forced releases.
 pub trait OnForcedRelease: Send + Sync {
@@ -25,12 +25,16 @@ pub struct CallOptions {
     pub cluster: ClusterId,
     /// Whether a node that does not lead the partition forwards the request to the leader.
     pub forward: bool,
+    /// The leader of a later term refuses the request; zero means any term.
+    pub term: Term,
 }
 
 impl From<ClusterId> for CallOptions {
     fn from(cluster: ClusterId) -> Self {
-        let forward = false;
-        Self { cluster, forward }
+        Self {
+            cluster,
+            ..Self::default()
+        }
     }
 }
 

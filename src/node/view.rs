@@ -11,7 +11,7 @@ use crate::node::handle::Inner;
 use crate::raft::Role;
 use crate::status::{Findings, NodeInfo, NodeStatus, PartitionStatus};
 use crate::storage::PeerLife;
-use crate::types::{ClusterId, NodeId, PartitionId, list_nodes};
+use crate::types::{ClusterId, NodeId, PartitionId, Term, list_nodes};
 
 impl NodeHandle {
     /// The settings of this node.
@@ -48,6 +48,18 @@ impl NodeHandle {
     #[must_use]
     pub fn leader(&self, partition: PartitionId) -> Option<NodeId> {
         self.0.leader(partition)
+    }
+
+    /// The latest term of a partition that this node knows. It needs no replica for that.
+    #[must_use]
+    pub fn term(&self, partition: PartitionId) -> Term {
+        let own = self
+            .0
+            .partitions
+            .get(partition.0 as usize)
+            .map(|view| view.status().term);
+        let heard = self.0.directory.leader(partition).map(|(_, term)| term);
+        own.max(heard).unwrap_or_default()
     }
 
     /// Waits until this node learns of a new leader that is not `old`. That may never happen.

@@ -8,6 +8,8 @@
 //! - The peer port executes or refuses a request, and never forwards it again. So there are no loops.
 //! - A command is sent again only after a definite refusal, so it takes effect at most once. After a lost attempt, the
 //!   result is `Unknown`. Only the client knows whether it may repeat the command.
+//! - An attempt names the term of its leader. Otherwise a delayed attempt could take effect when that node leads again,
+//!   after the client has repeated the command at another leader, and has sent later ones.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,14 +19,14 @@ use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
 use super::{LockHandle, keep_alive};
 use crate::admin::{AdminReply, AdminRequest, BackupStep};
-use crate::client::Caller;
+use crate::client::{CallOptions, Caller};
 use crate::clock::Clock;
 use crate::env::Spawn;
 use crate::error::{AdminError, CallError, NotLeader, Overloaded, RequestError};
 use crate::limits;
 use crate::lock::{Command, Outcome, Request};
 use crate::node::NodeHandle;
-use crate::types::{ClusterId, NodeId, PartitionId};
+use crate::types::{NodeId, PartitionId, Term};
 
 /// The timeout of a request whose client has none.
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -156,8 +158,9 @@ impl Forwarder {
         let cluster = cluster.ok_or_else(|| self.no_leader(partition))?;
         let (mut hint, mut pause) = (None, PAUSE_MIN);
         loop {
-            if let Some(leader) = hint.take().or_else(|| self.node().leader(partition)) {
-                match self.attempt(leader, cluster, request, self.left(deadline)).await {
+            if let Some((leader, term)) = self.route(partition, hint.take()) {
+                let options = CallOptions { term, ..cluster.into() };
+                match self.attempt(leader, options, request, self.left(deadline)).await {
                     Err(RequestError::NotLeader(refusal)) => hint = refusal.leader.map(|leader| leader.node),
                     Err(RequestError::Unknown(_)) if !matches!(request, Request::Command(_)) => {}
                     result => return result,
@@ -171,11 +174,21 @@ impl Forwarder {
         }
     }
 
+    /// The leader for the next attempt, and its term. If that term is too old, a later attempt has the right one.
+    fn route(&self, partition: PartitionId, hint: Option<NodeId>) -> Option<(NodeId, Term)> {
+        let (known, term) = (self.node().leader(partition), self.node().term(partition));
+        match hint {
+            // This node has not heard of the last election yet.
+            Some(leader) if hint != known => Some((leader, Term(term.0 + 1))),
+            _ => Some((known?, term)),
+        }
+    }
+
     /// Sends a request to one node. The error is `NotLeader` if it had no effect, and another node may execute it.
     async fn attempt(
         &self,
         leader: NodeId,
-        cluster: ClusterId,
+        options: CallOptions,
         request: &Request,
         timeout: Duration,
     ) -> Result<Outcome, RequestError> {
@@ -191,7 +204,7 @@ impl Forwarder {
         }
         let address = self.node().peer_address(leader);
         let address = address.ok_or_else(|| self.no_leader(partition))?;
-        let call = self.0.peers.call(&address, cluster.into(), request.clone(), patience);
+        let call = self.0.peers.call(&address, options, request.clone(), patience);
         let replaced = async {
             self.node().wait_for_other_leader(partition, leader).await;
             self.0.clock.sleep(OLD_LEADER_GRACE).await;

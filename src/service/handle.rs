@@ -13,7 +13,7 @@ use crate::node::NodeHandle;
 use crate::partition::watches::KeptEvent;
 use crate::partition::{self, Watched};
 use crate::trace;
-use crate::types::{ClusterId, FeatureLevel, InvalidInput, PartitionId, Permits};
+use crate::types::{ClusterId, FeatureLevel, InvalidInput, PartitionId, Permits, Term};
 use crate::wire::lock;
 
 use super::keep_alive;
@@ -51,6 +51,22 @@ impl LockHandle {
             return Err(RequestError::OtherCluster(own));
         }
         Ok(())
+    }
+
+    /// Checks that a request for the leader of `term` is not outdated. Zero means any term.
+    ///
+    /// # Errors
+    /// [`RequestError::NotLeader`] if its partition is in a later term.
+    pub fn check_term(&self, request: &Request, term: Term) -> Result<(), RequestError> {
+        if term == Term::default() {
+            return Ok(());
+        }
+        let partitions = self.0.partitions();
+        let partition = request.partition(partitions);
+        match term < self.0.term(partition) {
+            true => Err(NotLeader::without_leader(partition, partitions).into()),
+            false => Ok(()),
+        }
     }
 
     /// Sends a request to its partition, for a caller that waits for `timeout` from now. Never blocks. `reply` is

@@ -214,6 +214,7 @@ pub fn encode_request(id: u64, request: &Request, timeout: Duration) -> pb::Pipe
         operation: Some(encode_operation(request)),
         cluster_id: 0,
         forward: false,
+        term: 0,
         identity: match request {
             Request::Command(command) => command.identity().to_owned(),
             Request::Query(_) | Request::Watch(_) => String::new(),

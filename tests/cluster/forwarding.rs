@@ -1,8 +1,15 @@
 //! Clients that can connect to only one node: it forwards their requests to the leaders.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use futures_util::FutureExt;
-use kapu::client::Client;
+use kapu::client::{CallOptions, Caller as _, Client, GrpcCaller};
+use kapu::clock::SystemClock;
+use kapu::env::TokioSpawn;
+use kapu::error::{CallError, RequestError};
 use kapu::lock::Outcome;
+use kapu::types::{NodeId, Term};
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -108,5 +115,34 @@ async fn a_node_that_has_hung_ignores_the_calls_of_clients_that_have_gone() {
     assert_eq!(
         client.request(unlock(&name("a"), &owner("me"))).await,
         Ok(Outcome::Unlocked)
+    );
+}
+
+#[tokio::test]
+async fn the_port_for_peers_refuses_a_request_for_an_earlier_term() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.kill(NodeId(1));
+    cluster.start_node(NodeId(1));
+    cluster.ready().await;
+    let peer = GrpcCaller::between_nodes(Arc::new(SystemClock), Arc::new(TokioSpawn), Default::default());
+    let send = |term| {
+        let options = CallOptions {
+            term,
+            ..CallOptions::default()
+        };
+        let request = unlock(&name("a"), &owner("a"));
+        peer.call(
+            cluster.peer_endpoint(NodeId(1)),
+            options,
+            request,
+            Duration::from_mins(1),
+        )
+    };
+    let reply = until("the node replies", async || send(Term(u64::MAX)).await.ok()).await;
+    assert_eq!(reply, Outcome::LockDoesNotExist);
+    let reply = send(Term(1)).await;
+    assert!(
+        matches!(reply, Err(CallError::Request(RequestError::NotLeader(_)))),
+        "{reply:?}"
     );
 }

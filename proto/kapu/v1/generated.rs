@@ -372,6 +372,10 @@ pub struct PipelineRequest {
     /// The trace of this request, as in W3C Trace Context. Other calls have it in their metadata.
     #[prost(string, tag = "17")]
     pub traceparent: ::prost::alloc::string::String,
+    /// Only between nodes: the term of the leader that a request is forwarded to. The leader of a later term refuses it.
+    /// Zero means any.
+    #[prost(uint64, tag = "18")]
+    pub term: u64,
     #[prost(
         oneof = "pipeline_request::Operation",
         tags = "2, 3, 4, 5, 8, 9, 10, 11, 12, 14, 15"

@@ -124,6 +124,7 @@ impl Shared {
         let request = pb::PipelineRequest {
             cluster_id: options.cluster.0,
             forward: options.forward,
+            term: options.term.0,
             ..encode_request(id, request, deadline.saturating_sub(self.clock.now()))
         };
         let body = request.encode_to_vec().into();

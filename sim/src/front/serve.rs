@@ -9,7 +9,7 @@ use kapu::error::RequestError;
 use kapu::lock::Outcome;
 use kapu::service::{Forwarder, LockHandle};
 use kapu::trace::{self, Trace};
-use kapu::types::ClusterId;
+use kapu::types::{ClusterId, Term};
 use kapu::wire::{decode_request, encode_reply, encode_status, pb, timeout_of};
 use prost::Message;
 
@@ -55,7 +55,7 @@ fn submit((forwarder, spawn): (&Forwarder, &dyn Spawn), port: &Port, from: Socke
     let Ok(request) = pb::PipelineRequest::decode(frame.body.clone()) else {
         return;
     };
-    let (handle, forward) = (forwarder.own(), request.forward);
+    let (handle, forward, term) = (forwarder.own(), request.forward, Term(request.term));
     let (timeout, accepted) = (
         timeout_of(&request),
         handle.check_cluster(ClusterId(request.cluster_id)),
@@ -66,7 +66,8 @@ fn submit((forwarder, spawn): (&Forwarder, &dyn Spawn), port: &Port, from: Socke
         let body = encode_reply(id, &result).encode_to_vec().into();
         send(&port, from, (Kind::Reply, session, frame_id), body);
     };
-    match accepted.and_then(|()| checked.map_err(RequestError::from)) {
+    let checked = accepted.and_then(|()| checked.map_err(RequestError::from));
+    match checked.and_then(|request| handle.check_term(&request, term).map(|()| request)) {
         Ok(request) if forward && handle.node().cluster().is_some() => {
             let forwarder = forwarder.clone();
             let forwarded = async move {

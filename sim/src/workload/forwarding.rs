@@ -75,13 +75,16 @@ impl Caller for Forwarding {
 /// repeat a refused request, which hides the effect of the first attempt.
 pub async fn check_refusals(common: Arc<Common>, stopped: watch::Receiver<bool>) {
     let mut actor = Actor::numbered(Arc::clone(&common), PROBER, stopped);
-    let (endpoints, cluster, forward) = (&common.setting.endpoints, common.setting.cluster, true);
+    let (endpoints, cluster) = (&common.setting.endpoints, common.setting.cluster);
     let mut at = 0;
     while !actor.is_stopped() {
         let owner = actor.client.new_owner();
         let resource = Resource::new(&format!("forwarded-{owner}")).expect("it is short");
         let request = acts::try_lock(&resource, &owner, 2 * millis(PROBE_TIMEOUT));
-        let options = CallOptions { cluster, forward };
+        let options = CallOptions {
+            forward: true,
+            ..cluster.into()
+        };
         let result = actor.caller.call(&endpoints[at], options, request, PROBE_TIMEOUT).await;
         if result.as_ref().is_err_and(CallError::is_definite) {
             let holder = actor.client.holder(resource.as_str()).await;
@@ -103,8 +106,8 @@ impl Workload {
     pub async fn check_forwarding(&self, endpoints: &[String], transfer: impl Future) -> Vec<String> {
         let (actor, setting) = (self.observer(), &self.common.setting);
         let options = CallOptions {
-            cluster: setting.cluster,
             forward: true,
+            ..setting.cluster.into()
         };
         let (partition, range) = (PartitionId(0), ListRange::default());
         let request = Request::Query(Query::List { partition, range });

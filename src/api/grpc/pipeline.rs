@@ -26,7 +26,7 @@ use crate::error::{Overloaded, RequestError};
 use crate::limits;
 use crate::lock::{Outcome, Request};
 use crate::trace::{self, Trace};
-use crate::types::ClusterId;
+use crate::types::{ClusterId, Term};
 use crate::wire::{decode_request, encode_reply, pb, timeout_of};
 use pb::pipeline_request::Operation;
 
@@ -153,13 +153,14 @@ impl Pipeline {
             false => self.check_cluster(cluster),
         };
         let (kind, counted) = self.open.add(&request);
-        let trace = Trace::parse(&request.traceparent);
+        let (trace, term) = (Trace::parse(&request.traceparent), Term(request.term));
         let (id, checked) = decode_request(request);
         let answer = PendingReply {
             id,
             replies: Some((kind, self.reply_queue.clone())),
         };
-        match accepted.and(counted).and_then(|()| Ok(checked?)) {
+        let checked = accepted.and(counted).and_then(|()| Ok(checked?));
+        match checked.and_then(|request| self.entrance.check_term(&request, term).map(|()| request)) {
             Ok(request) if forward => self.forward(request, timeout, trace, answer),
             Ok(request) => {
                 let reply = move |result| answer.send(&result, None);

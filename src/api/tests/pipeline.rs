@@ -49,11 +49,7 @@ async fn a_wrong_request_fails_alone_and_the_pipeline_goes_on() {
             .send(pb::PipelineRequest {
                 id,
                 operation,
-                timeout_ms: 0,
-                cluster_id: 0,
-                forward: false,
-                identity: String::new(),
-                traceparent: String::new(),
+                ..Default::default()
             })
             .unwrap();
     }
@@ -143,11 +139,7 @@ async fn a_broken_stream_ends_although_a_request_waits_for_a_lock() {
         .send(pb::PipelineRequest {
             id: 2,
             operation: Some(pb::pipeline_request::Operation::Get(huge)),
-            timeout_ms: 0,
-            cluster_id: 0,
-            forward: false,
-            identity: String::new(),
-            traceparent: String::new(),
+            ..Default::default()
         })
         .unwrap();
     assert_eq!(line.replies.message().await.unwrap_err().code(), Code::OutOfRange);
@@ -178,11 +170,7 @@ async fn a_message_over_the_limit_ends_its_stream_only() {
         .send(pb::PipelineRequest {
             id: 2,
             operation,
-            timeout_ms: 0,
-            cluster_id: 0,
-            forward: false,
-            identity: String::new(),
-            traceparent: String::new(),
+            ..Default::default()
         })
         .unwrap();
     reply(Ok(Outcome::Unlocked));
@@ -205,11 +193,8 @@ async fn a_cluster_that_was_taken_without_the_map_is_checked_again() {
     let ask = |id| pb::PipelineRequest {
         id,
         cluster_id: 9,
-        forward: false,
-        identity: String::new(),
-        traceparent: String::new(),
-        timeout_ms: 0,
         operation: Some(pb::pipeline_request::Operation::Get(get("a"))),
+        ..Default::default()
     };
     served.has_map.store(false, Ordering::Relaxed);
     line.requests.send(ask(1)).unwrap();

@@ -36,8 +36,8 @@ impl Client {
     ) -> Result<Answer, CallError> {
         let (caller, endpoint) = (&self.core.env.caller, &route.endpoint);
         let options = CallOptions {
-            cluster: self.request_cluster_id(),
             forward: route.unreachable_leader.is_some(),
+            ..self.request_cluster_id().into()
         };
         let attempt = caller.call(endpoint.as_str(), options, request.clone(), timeout);
         let outcome = attempt.await?;

@@ -211,6 +211,7 @@ impl Stream for Outgoing {
                 return Poll::Ready(Some(pb::PipelineRequest {
                     cluster_id: next.options.cluster.0,
                     forward: next.options.forward,
+                    term: next.options.term.0,
                     traceparent: next.trace.map(|trace| trace.to_string()).unwrap_or_default(),
                     ..request
                 }));

@@ -1,5 +1,6 @@
 //! Lock requests to a node in memory, with each kind of error that it returns.
 
+mod forwarding;
 mod limits;
 
 use std::collections::BTreeMap;
