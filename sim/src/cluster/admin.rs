@@ -34,25 +34,32 @@ struct Links {
     clock: Arc<dyn Clock>,
 }
 
+type Wrap = fn(Arc<dyn AdminCaller>) -> Arc<dyn AdminCaller>;
+
 impl Cluster {
     /// The client library on the operator's machine, which has an exact clock.
     pub(super) fn operator(&self) -> Administrator {
-        self.administrator(OPERATOR, Arc::new(SimClock::new(Duration::ZERO, 0)))
+        self.operator_through(|links| links)
+    }
+
+    /// The same, but its calls pass through another caller.
+    pub(super) fn operator_through(&self, wrap: Wrap) -> Administrator {
+        self.administrator(OPERATOR, Arc::new(SimClock::new(Duration::ZERO, 0)), wrap)
     }
 
     /// The client library on the machine of a joining node.
     pub(super) fn newcomer(&self, node: u64) -> Administrator {
         let machine = self.machine(node);
-        self.administrator(machine.place(), Arc::new(machine.clock.clone()))
+        self.administrator(machine.place(), Arc::new(machine.clock.clone()), |links| links)
     }
 
-    fn administrator(&self, place: Place, clock: Arc<dyn Clock>) -> Administrator {
+    fn administrator(&self, place: Place, clock: Arc<dyn Clock>, wrap: Wrap) -> Administrator {
         let links = Links {
             cluster: self.clone(),
             place,
             clock: Arc::clone(&clock),
         };
-        Administrator::new(Arc::new(links), clock, self.endpoints()).of_cluster(self.id())
+        Administrator::new(wrap(Arc::new(links)), clock, self.endpoints()).of_cluster(self.id())
     }
 
     /// The node with this client address.
