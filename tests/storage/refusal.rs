@@ -366,6 +366,17 @@ fn a_directory_that_cannot_be_made_is_named() {
     assert!(message.contains("occupied/data/log.redb"), "{message}");
 }
 
+/// Symptom: after an upgrade, a node started on a copy that the earlier version had refused, and repeated a token.
+#[test]
+fn a_copy_that_an_earlier_version_has_refused_stays_refused() {
+    let directory = written();
+    tamper(directory.path(), "log.redb", |transaction| {
+        let last_run = redb::TableDefinition::<&str, u64>::new("last_run");
+        transaction.open_table(last_run).unwrap().insert("is_copy", 1).unwrap();
+    });
+    assert!(refused(directory.path(), &identity(2)).contains("is a copy"));
+}
+
 #[test]
 fn files_of_two_directories_do_not_go_together() {
     let (one, other) = (written(), written());

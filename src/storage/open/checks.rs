@@ -12,7 +12,7 @@ use crate::storage::redb::{LOG_FILE, STATE_FILE, state_file};
 use crate::storage::{Loaded, StorageError};
 use crate::types::PartitionId;
 
-const PUT_BACK: &str = "If a file of the data directory was moved or replaced, put it back, and do nothing else";
+const PUT_BACK: &str = "If a file of the data directory was moved or replaced, first try to put it back";
 
 /// Checks that a new log does not replace one that was lost. Its file is always created before those of the engines.
 pub(super) fn check_no_engine(env: &Env, meta: &Meta<'_>) -> Result<(), StorageError> {

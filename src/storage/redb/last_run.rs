@@ -17,6 +17,8 @@ const FILE_CREATED: &str = "file_created";
 const LAST_BLOB_OF_COPY: &str = "last_blob_of_copy";
 /// Exists from a start until a clean stop.
 const IS_RUNNING: &str = "is_running";
+/// Only earlier versions store this, when they refuse a copy. They also store its time of creation.
+const IS_COPY: &str = "is_copy";
 
 /// The table `last_run`, in a transaction. All methods fail if redb fails.
 pub struct LastRun<'t> {
@@ -39,7 +41,7 @@ impl<'t> LastRun<'t> {
     /// Whether the directory is a copy of one that was not stopped cleanly. `created` is the time at which the file of
     /// the blobs was created, if the file system knows it.
     pub fn is_copy(&self, created: Option<u64>) -> Result<bool, StorageError> {
-        Ok(self.is_other_file(created)? && self.get(IS_RUNNING)?.is_some())
+        Ok((self.is_other_file(created)? && self.get(IS_RUNNING)?.is_some()) || self.get(IS_COPY)?.is_some())
     }
 
     /// Records a start. From now on, a copy counts as the original.
@@ -54,6 +56,7 @@ impl<'t> LastRun<'t> {
                  --replication 1, then repeats fencing tokens: stop it, and use the latest directory or `kapu recover`"
             );
         }
+        self.set(IS_COPY, None)?;
         self.set(IS_RUNNING, Some(1))?;
         self.set(FILE_CREATED, created)
     }
