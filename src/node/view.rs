@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::config::NodeConfig;
+use crate::error::NotLeader;
 use crate::map::ClusterMap;
 use crate::network::describe_unconfirmed;
 use crate::node::NodeHandle;
@@ -60,6 +61,11 @@ impl NodeHandle {
             .map(|view| view.status().term);
         let heard = self.0.directory.leader(partition).map(|(_, term)| term);
         own.max(heard).unwrap_or_default()
+    }
+
+    /// A refusal that names the leader of a partition, if that is known and another node.
+    pub(crate) fn not_leader(&self, partition: PartitionId) -> NotLeader {
+        self.0.locate(NotLeader::without_leader(partition, self.partitions()))
     }
 
     /// Waits until this node learns of a new leader that is not `old`. That may never happen.

@@ -61,10 +61,9 @@ impl LockHandle {
         if term == Term::default() {
             return Ok(());
         }
-        let partitions = self.0.partitions();
-        let partition = request.partition(partitions);
+        let partition = request.partition(self.0.partitions());
         match term < self.0.term(partition) {
-            true => Err(NotLeader::without_leader(partition, partitions).into()),
+            true => Err(self.0.not_leader(partition).into()),
             false => Ok(()),
         }
     }

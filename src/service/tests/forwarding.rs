@@ -68,7 +68,13 @@ async fn a_delayed_request_is_refused_when_its_leader_leads_again() {
             _ = forwarder.request(try_lock("a"), Duration::MAX) => {}
         }
     };
+    // The old leader names the new one, as soon as it knows it.
+    let names_first = |refusal| matches!(refusal, Err(RequestError::NotLeader(NotLeader { leader: Some(hint), .. })) if hint.node == NodeId(1));
     elect(&nodes, NodeId(1)).await;
+    while !names_first(nodes[1].check_term(&try_lock("a"), delayed.term)) {
+        tokio::task::yield_now().await;
+        elect(&nodes, NodeId(1)).await;
+    }
     elect(&nodes, NodeId(2)).await;
     assert!(nodes[1].check_term(&try_lock("a"), delayed.term).is_err());
     for node in running {
