@@ -1,15 +1,12 @@
 //! Reports each holder of a lock, and each change of its information.
 //!
 //! Unlike [`crate::client::Observer`], it does not skip a change that is soon followed by another one, as long as the
-//! nodes have the events, and after its watch has started.
+//! nodes have the events.
 
 use super::Proxy;
 use crate::client::{Client, ClientError, Watch};
 use crate::lock::{EventKind, Holder};
 use crate::types::{FencingToken, Info, Owner, Resource};
-
-/// How often a watch is started before a holder is reported without it.
-const STARTS_MAX: usize = 4;
 
 /// The part of a holder that does not change with time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +34,7 @@ impl From<Holder> for Observed {
 pub struct Holders {
     proxy: Proxy,
     resource: Resource,
-    /// `None` until it has started, and after events were lost.
+    /// `None` at first, and after events were lost.
     watch: Option<Watch>,
     last: Option<Observed>,
 }
@@ -73,44 +70,54 @@ impl Holders {
         }
     }
 
-    /// The holder in the next event, if it has one. Without a watch: the present holder.
+    /// The next holder in the events. Without a watch: starts one, and returns the present holder, if there is one.
     async fn look(&mut self) -> Result<Option<Observed>, ClientError> {
-        let Some(watch) = &mut self.watch else {
-            return self.start().await;
+        let seen = match &mut self.watch {
+            Some(watch) => next_holder(watch, &self.resource).await.map(Some),
+            None => self.start().await,
         };
-        match watch.next().await {
-            Ok(event) => {
-                let is_news =
-                    event.resource == self.resource && matches!(event.kind, EventKind::Granted | EventKind::Updated);
-                Ok(is_news.then_some(Observed {
-                    owner: event.owner,
-                    token: event.fencing_token,
-                    info: event.info,
-                }))
-            }
-            Err(ClientError::Compacted) => {
-                self.watch = None;
-                Ok(None)
-            }
-            Err(error) => Err(error),
+        if seen == Err(ClientError::Compacted) {
+            self.watch = None;
+            return Ok(None);
         }
+        seen
     }
 
-    /// Starts the watch, and returns the present holder. If the holder changes meanwhile, the first events may be older
-    /// than that one, so the watch is started again. If the changes go on, that is left to the next call.
+    /// Starts the watch, and returns a holder that is not newer than its events.
     async fn start(&mut self) -> Result<Option<Observed>, ClientError> {
         let (client, name) = (&self.proxy.client, self.resource.as_str());
-        let mut holder = present_holder(client, name).await?;
-        for _ in 0..STARTS_MAX {
-            let only = Some(self.resource.clone());
-            let watch = client.watch_partitions(name, self.proxy.partitions, only).await?;
-            let before = std::mem::replace(&mut holder, present_holder(client, name).await?);
-            if holder == before {
-                self.watch = Some(watch);
-                break;
+        let mut before = present_holder(client, name).await?;
+        loop {
+            let (began, only) = (client.now(), Some(self.resource.clone()));
+            let mut watch = client.watch_partitions(name, self.proxy.partitions, only).await?;
+            let mut holder = present_holder(client, name).await?;
+            if holder != before {
+                // If the change came after the start of the watch, its event needs only one more round trip.
+                tokio::select! {
+                    biased;
+                    first = next_holder(&mut watch, &self.resource) => holder = Some(first?),
+                    () = client.env().clock.sleep(4 * (client.now() - began)) => {
+                        before = holder;
+                        continue;
+                    }
+                }
             }
+            self.watch = Some(watch);
+            return Ok(holder);
         }
-        Ok(holder)
+    }
+}
+
+async fn next_holder(watch: &mut Watch, resource: &Resource) -> Result<Observed, ClientError> {
+    loop {
+        let event = watch.next().await?;
+        if event.resource == *resource && matches!(event.kind, EventKind::Granted | EventKind::Updated) {
+            return Ok(Observed {
+                owner: event.owner,
+                token: event.fencing_token,
+                info: event.info,
+            });
+        }
     }
 }
 
