@@ -15,6 +15,8 @@ mod cluster;
 mod executor;
 #[path = "client/guards.rs"]
 mod guards;
+#[path = "client/proxy.rs"]
+mod proxy;
 #[path = "client/replaced.rs"]
 mod replaced;
 #[path = "client/sharing.rs"]

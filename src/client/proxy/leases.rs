@@ -222,10 +222,19 @@ impl Proxy {
         // The lease of the session replaces the ttl.
         let wanted = Acquire::new(resource.clone(), owner.clone(), limits::TTL_MS_MAX, acquisition);
         let hold = HoldId::Acquisition(acquisition);
-        let place = self.place(Command::Unlock { resource, owner, hold }, Duration::MAX)?;
-        let outcome = self.wait_in_line(Acquire { info, ..wanted }).await?;
-        place.forget();
-        Ok(granted(&outcome)?.map(|(token, _)| token))
+        let give_up = Command::Unlock {
+            resource: resource.clone(),
+            owner,
+            hold,
+        };
+        let place = self.place(give_up, Duration::MAX)?;
+        let (outcome, in_doubt) = self.wait_in_line(Acquire { info, ..wanted }).await?;
+        let token = granted(&outcome)?.map(|(token, _)| token);
+        match token {
+            Some(token) if in_doubt => place.give_up_later(resource, token),
+            _ => place.forget(),
+        }
+        Ok(token)
     }
 
     /// Ends one hold of a lease, if it still exists.

@@ -10,7 +10,7 @@ use crate::client::{Client, ClientError};
 use crate::error::Overloaded;
 use crate::limits;
 use crate::lock::{Acquire, Command, Outcome, Request};
-use crate::types::Resource;
+use crate::types::{FencingToken, Resource};
 
 /// A request is repeated after a third of its lease, or after this time.
 const ATTEMPT_MAX: Duration = Duration::from_secs(5);
@@ -20,6 +20,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 const PLACE_MS_MIN: u64 = 1_500;
 /// The maximum time for which the command that gives up a place is repeated.
 const GIVE_UP_MAX: Duration = Duration::from_mins(10);
+/// After this time, a lost request cannot take effect any more: its node has closed the silent connection after 4 s,
+/// and the request has expired after [`ATTEMPT_MAX`].
+const LATE_MAX: Duration = Duration::from_secs(15);
 
 /// A place in a line. Dropping it sends the command that gives it up.
 pub(super) struct Place {
@@ -32,6 +35,25 @@ impl Place {
     /// The waiting has ended, and there is nothing to give up.
     pub fn forget(mut self) {
         self.give_up = None;
+    }
+
+    /// The waiting has ended with the hold `token`, but a lost request may still arrive. If the hold is released before
+    /// that, the request takes the lock again, and a session would keep it. So this gives up the place later, unless
+    /// the hold still exists.
+    pub fn give_up_later(mut self, resource: Resource, token: FencingToken) {
+        // Dropping the task must not end the hold.
+        let (client, give_up, lease) = (self.client.clone(), self.give_up.take(), self.lease);
+        let later = async move {
+            for _ in 0..GIVE_UP_MAX.as_secs() / LATE_MAX.as_secs() {
+                client.env().clock.sleep(LATE_MAX).await;
+                match client.holder(resource.as_str()).await {
+                    Ok(Some(holder)) if holder.fencing_token == token => return,
+                    Ok(_) => return drop(Self { client, give_up, lease }),
+                    Err(_) => {}
+                }
+            }
+        };
+        self.client.env().spawn.spawn("give up a place later", Box::pin(later));
     }
 }
 
@@ -65,9 +87,9 @@ impl Proxy {
         });
         tokio::select! {
             biased;
-            outcome = waiting => outcome?,
-            () = self.client.env().clock.sleep(time) => self.client.request(Request::Command(wanted.leave())).await?,
-        };
+            turn = waiting => drop(turn?),
+            () = self.client.env().clock.sleep(time) => drop(self.client.request(Request::Command(wanted.leave())).await?),
+        }
         place.forget();
         Ok(())
     }
@@ -101,21 +123,22 @@ impl Proxy {
     }
 
     /// Repeats the request until it has the lock, or its session has ended. Fails if there is no leader for the timeout
-    /// of the client, so that the other client can try another node.
-    pub(super) async fn wait_in_line(&self, wanted: Acquire) -> Result<Outcome, ClientError> {
+    /// of the client, so that the other client can try another node. Also returns whether an attempt was lost.
+    pub(super) async fn wait_in_line(&self, wanted: Acquire) -> Result<(Outcome, bool), ClientError> {
         let client = &self.client;
         let attempt = Duration::from_millis(wanted.ttl_ms / 3).min(ATTEMPT_MAX);
-        let (request, mut replied) = (wanted.waiting().into(), client.now());
+        let (request, mut replied, mut in_doubt) = (wanted.waiting().into(), client.now(), false);
         loop {
             let answer = client.perform_waiting(&request, attempt, Duration::MAX).await;
-            if answer.is_ok() {
-                replied = client.now();
+            match &answer {
+                Ok(answer) => (replied, in_doubt) = (client.now(), in_doubt || answer.in_doubt),
+                Err(error) => in_doubt |= !error.is_definite(),
             }
             match answer.map(|answer| answer.outcome) {
                 Ok(Outcome::Waiting { .. }) => continue,
                 Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => {}
                 Err(error) if error.is_retryable() && client.now() - replied < client.timeout() => {}
-                result => return result,
+                result => return Ok((result?, in_doubt)),
             }
             client.env().clock.sleep(PAUSE).await;
         }

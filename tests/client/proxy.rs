@@ -1,0 +1,95 @@
+//! A lease of etcd whose request for a lock is delayed.
+
+use kapu::client::proxy::{LeaseId, Proxy};
+use kapu::types::{FencingToken, Identity, Info};
+use tokio::sync::Semaphore;
+
+use super::*;
+
+struct Setup {
+    executor: Executor,
+    cluster: Cluster,
+    proxy: Proxy,
+    lease: LeaseId,
+}
+
+impl Setup {
+    /// Takes the lock `a` for a new lease, after some lost attempts. Returns one of them.
+    fn with_lost_attempt() -> (Self, FencingToken, Request) {
+        let (mut executor, cluster, client) = setup();
+        let proxy = Proxy::new(
+            client,
+            1,
+            Identity::default(),
+            Semaphore::new(kapu::limits::PLACES_KEPT_MAX).into(),
+        );
+        let own = proxy.clone();
+        let lease = executor.block_on(async move { own.grant(600_000).await }).unwrap();
+        cluster.lock().faults.request_lost = 100;
+        let (world, healed) = (executor.world.clone(), cluster.clone());
+        let heal = async move {
+            kapu::clock::Clock::sleep(&world, ms(100)).await;
+            healed.lock().faults.request_lost = 0;
+        };
+        kapu::env::Spawn::spawn(&executor.world, "heal", Box::pin(heal));
+        let mut setup = Self {
+            executor,
+            cluster,
+            proxy,
+            lease,
+        };
+        let token = setup.lock();
+        let (_, lost) = setup.cluster.lock().attempts.pop().unwrap();
+        (setup, token, lost)
+    }
+
+    fn lock(&mut self) -> FencingToken {
+        let (proxy, lease) = (self.proxy.clone(), self.lease);
+        let lock = async move { proxy.lock(lease, Resource::new("a").unwrap(), Info::default()).await };
+        self.executor.block_on(lock).unwrap().unwrap()
+    }
+
+    fn unlock(&mut self, token: FencingToken) {
+        let (proxy, lease) = (self.proxy.clone(), self.lease);
+        let unlock = async move { proxy.unlock(lease, Resource::new("a").unwrap(), token).await };
+        self.executor.block_on(unlock).unwrap();
+    }
+
+    fn token_after_a_minute(mut self) -> Option<FencingToken> {
+        self.executor.run_for(ms(60_000));
+        self.cluster.holder("a").map(|(_, token)| token)
+    }
+}
+
+/// Symptom: the lease took the lock again after its `Unlock`, and kept it as long as its program ran.
+#[test]
+fn a_hold_of_a_delayed_request_is_freed() {
+    let (mut setup, token, lost) = Setup::with_lost_attempt();
+    setup.unlock(token);
+    setup.cluster.apply(&lost);
+    assert!(setup.cluster.holder("a").is_some());
+    assert_eq!(setup.token_after_a_minute(), None);
+}
+
+#[test]
+fn the_hold_of_the_call_stays() {
+    let (setup, token, lost) = Setup::with_lost_attempt();
+    setup.cluster.apply(&lost);
+    assert_eq!(setup.token_after_a_minute(), Some(token));
+}
+
+#[test]
+fn the_hold_of_the_call_stays_if_its_node_stops() {
+    let (setup, token, _) = Setup::with_lost_attempt();
+    setup.executor.world.drop_tasks("give up a place later");
+    assert_eq!(setup.token_after_a_minute(), Some(token));
+}
+
+#[test]
+fn a_hold_of_a_delayed_request_stays_if_a_later_call_has_returned_it() {
+    let (mut setup, token, lost) = Setup::with_lost_attempt();
+    setup.unlock(token);
+    setup.cluster.apply(&lost);
+    let later = setup.lock();
+    assert_eq!(setup.token_after_a_minute(), Some(later));
+}
