@@ -32,9 +32,6 @@ use crate::types::{NodeId, PartitionId, Term};
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// The longest time for which a watch waits. So the leader soon frees the place of a watcher that has disconnected.
 const WATCH_TIMEOUT_MAX: Duration = Duration::from_secs(10);
-/// A waiter gets its reply after half of its lease, so that it can ask again before its place ends. With a shorter time
-/// than this one, an election or a slow disk would fail its request.
-const WAITER_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// The pauses between attempts. They double.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(80);
@@ -59,21 +56,6 @@ struct Inner {
     in_flight: Semaphore,
     waiting: Semaphore,
     watching: Semaphore,
-}
-
-/// The time that a node gives to a request whose client would wait for `timeout`.
-fn limit_timeout(request: &Request, timeout: Duration) -> Duration {
-    let timeout = match timeout {
-        Duration::MAX => TIMEOUT_DEFAULT,
-        timeout => timeout,
-    };
-    match request {
-        Request::Watch(_) => timeout.min(WATCH_TIMEOUT_MAX),
-        Request::Command(Command::Lock(wanted)) if wanted.waits => {
-            timeout.min(Duration::from_millis(wanted.ttl_ms / 2).max(WAITER_TIMEOUT_MIN))
-        }
-        _ => timeout,
-    }
 }
 
 impl Forwarder {
@@ -106,7 +88,12 @@ impl Forwarder {
     /// [`RequestError::NotLeader`] if no leader was reached in time, or the error of the leader.
     pub async fn request(&self, request: Request, timeout: Duration) -> Result<Outcome, RequestError> {
         let _slot = self.admit(&request)?;
-        let deadline = self.now().saturating_add(limit_timeout(&request, timeout));
+        let timeout = match request {
+            Request::Watch(_) => timeout.min(WATCH_TIMEOUT_MAX),
+            _ if timeout == Duration::MAX => TIMEOUT_DEFAULT,
+            _ => timeout,
+        };
+        let deadline = self.now().saturating_add(timeout);
         match request {
             Request::Command(Command::KeepAlive { holds, ttl_ms, by }) => {
                 let (sender, result) = oneshot::channel();

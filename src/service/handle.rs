@@ -18,6 +18,9 @@ use crate::wire::lock;
 
 use super::keep_alive;
 
+/// A waiter gets this time at least, also with a short lease. Otherwise its request could expire behind a slow sync.
+const WAITER_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+
 /// Receives the result of one request; called exactly once, on any thread.
 pub type OutcomeCallback = Box<dyn FnOnce(Result<Outcome, RequestError>) + Send>;
 
@@ -82,7 +85,10 @@ impl LockHandle {
                 if let Err(error) = check_limits(&command, self.0.config()) {
                     return reply(Err(error.into()));
                 }
-                let partition = command.resource().partition(partitions);
+                let (partition, timeout) = (
+                    command.resource().partition(partitions),
+                    timeout.min(timeout_max(&command)),
+                );
                 self.replicate(partition, command, timeout, reply);
             }
             Request::Query(Query::List { partition, .. }) | Request::Watch(WatchRequest { partition, .. })
@@ -146,6 +152,14 @@ impl LockHandle {
         receiver.await.unwrap_or(Err(RequestError::Unknown(
             "the node stopped before the outcome was known",
         )))
+    }
+}
+
+/// A waiter gets its reply after half of its lease, so that it can ask again before its place ends.
+fn timeout_max(command: &Command) -> Duration {
+    match command {
+        Command::Lock(wanted) if wanted.waits => Duration::from_millis(wanted.ttl_ms / 2).max(WAITER_TIMEOUT_MIN),
+        _ => Duration::MAX,
     }
 }
 
