@@ -128,6 +128,9 @@ async fn a_recovery_ends_the_leases_of_etcd() {
     let mut client = connect(&cluster).await;
     assert_eq!(client.lease_time_to_live(lease, None).await.unwrap().ttl(), -1);
     assert!(client.leases().await.unwrap().leases().is_empty());
+    client.lease_revoke(lease).await.unwrap();
+    let with_id = etcd_client::LeaseGrantOptions::new().with_id(lease);
+    client.lease_grant(600, Some(with_id)).await.unwrap();
 }
 
 /// Symptom: two clusters granted the same locks. Cause: the other nodes hung during `kapu recover`, and returned.
