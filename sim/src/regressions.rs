@@ -35,7 +35,7 @@ macro_rules! regressions {
     };
 }
 
-const REGRESSIONS: [Regression; 12] = regressions![
+const REGRESSIONS: [Regression; 13] = regressions![
     "corrupt_disk_copied" turns on "faults_skipped",
     "last_member_on_old_disk" turns on "faults_skipped",
     "two_members_moved_at_once" turns on "move",
@@ -47,6 +47,7 @@ const REGRESSIONS: [Regression; 12] = regressions![
     "refused_by_a_node_with_an_old_map" turns on "leave",
     "moved_with_old_addresses" turns on "move",
     "moved_while_the_leader_moved" turns on "move",
+    "moved_during_rolling_restart" turns on "move",
     "failed_record_survived" turns on "false_refusal",
 ];
 

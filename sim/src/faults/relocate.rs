@@ -37,6 +37,8 @@ impl Inject for Move {
         }
         injector.cluster.stop(node).await;
         injector.cluster.relocate(node);
+        // Another fault may have started it again, at its old port.
+        injector.cluster.stop(node).await;
         true_sleep(MOVE).await;
         injector.cluster.start(node);
         injector.finish_change().await;
