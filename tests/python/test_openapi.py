@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import schemathesis
+
 from nodes import TIMEOUT
 
 OPTIONS = [
@@ -21,6 +23,11 @@ OPTIONS = [
     "--no-shrink",
     "--no-color",
 ]
+
+
+def test_the_description_is_valid(follower):
+    """Symptom: generators of clients refused it, because some responses had no description."""
+    schemathesis.openapi.from_dict(follower.get("/openapi.json").json()).validate()
 
 
 def test_the_replies_match_the_openapi_description(follower, tmp_path):

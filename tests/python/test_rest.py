@@ -135,6 +135,14 @@ def test_a_busy_lock_names_its_holder(follower, name):
     assert reply.json()["holder"]["owner"] == "a"
 
 
+def test_a_lock_that_is_closed_by_its_delay_is_not_called_held(follower, name):
+    token = success(lock(follower, name, "a", lock_delay_ms=LONG_MS))["fencing_token"]
+    success(follower.post("/v1/extend", resource=name, owner="a", ttl_ms=LONG_MS))
+    follower.post("/v1/force-release", resource=name, fencing_token=token)
+    assert lock(follower, name, "b").json()["detail"].startswith("a has lost the lock")
+    assert follower.holder(name)["is_lost"]
+
+
 def test_only_the_holder_extends_or_frees_a_lock(follower, name):
     def errors(owner, **fields):
         extend = follower.post("/v1/extend", resource=name, owner=owner, ttl_ms=LONG_MS, **fields)

@@ -88,7 +88,7 @@ pub fn whole_ms<'de, D: Deserializer<'de>, T: TryFrom<u64>>(field: D) -> Result<
     let ms = value.as_u64().or_else(|| value.as_f64()?.to_string().parse().ok());
     ms.and_then(|ms| T::try_from(ms).ok()).ok_or_else(|| {
         D::Error::custom(format!(
-            "expected a whole number of milliseconds within the limits of /openapi.json, and found {value}"
+            "found {value}; give a whole number of milliseconds, such as 30000, that is not negative and not too large"
         ))
     })
 }

@@ -84,6 +84,10 @@ pub fn router() -> Router {
     for call in paths.flat_map(|path| [&mut path.get, &mut path.post]).flatten() {
         let headers = Headers::into_params(|| None).into_iter().map(RefOr::T);
         call.parameters.get_or_insert_default().extend(headers);
+        if let Some(RefOr::T(success)) = call.responses.responses.get_mut("200") {
+            // OpenAPI 3.1 requires a description.
+            "The call has succeeded".clone_into(&mut success.description);
+        }
         let responses = ["4XX", "5XX"].map(|codes| (codes.to_owned(), errors.clone().into()));
         call.responses.responses.extend(responses);
     }

@@ -168,10 +168,11 @@ impl From<Outcome> for Problem {
     fn from(outcome: Outcome) -> Self {
         match outcome {
             Outcome::Busy(holder) => {
-                let detail = format!(
-                    "the lock is held by {}, whose lease ends in {} ms",
-                    holder.owner, holder.expires_in_ms
-                );
+                let (owner, ms) = (&holder.owner, holder.expires_in_ms);
+                let detail = match holder.is_lost {
+                    true => format!("{owner} has lost the lock, which stays closed for {ms} ms"),
+                    false => format!("the lock is held by {owner}, whose lease ends in {ms} ms"),
+                };
                 Self {
                     holder: Some(Box::new(holder.into())),
                     ..Self::new(Kind::Busy, detail)
@@ -187,7 +188,7 @@ impl From<Outcome> for Problem {
             ),
             Outcome::InvalidOwner => Self::new(
                 Kind::OtherHolder,
-                "another owner or a later hold has the lock; if you held it, you have lost it",
+                "another owner or a later hold has the lock; if you held it, you have lost it. GET /v1/lock shows its holder and token",
             ),
             outcome => ClientError::unexpected(&outcome).into(),
         }
