@@ -369,6 +369,9 @@ pub const HTTP1_SILENT_MS: u32 = 20_000;
 /// The connections that wait until a port accepts them. Above it, a client waits a second for each new attempt. The
 /// default of 128 is too low when all clients of a dead node arrive together.
 pub const LISTEN_BACKLOG: i32 = 4096;
+/// A connection between nodes gets a ping after this time without data, and is closed after the same time without
+/// a reply.
+pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum time for a TCP connection to a node.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// With TLS, this replaces [`CONNECTION_START_MS`] at the port for clients: thousands of them may connect at once.

@@ -36,10 +36,8 @@ pub trait Backend: Send + Sync + 'static {
     }
     /// Checks that the node accepts requests for this cluster.
     fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError>;
-    /// As [`LockHandle::check_term`]. Only requests of other nodes have a term.
-    fn check_term(&self, _request: &Request, _term: Term) -> Result<(), RequestError> {
-        Ok(())
-    }
+    /// As [`LockHandle::check_term`].
+    fn check_term(&self, request: &Request, term: Term) -> Result<(), RequestError>;
     /// The cluster of the node. Until it is known, the node accepts requests for any cluster.
     fn cluster(&self) -> Option<ClusterId>;
     /// The number of partitions of the cluster.
@@ -111,6 +109,10 @@ impl Backend for Forwarder {
 
     fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {
         self.own().check_cluster(cluster)
+    }
+
+    fn check_term(&self, request: &Request, term: Term) -> Result<(), RequestError> {
+        self.own().check_term(request, term)
     }
 
     fn cluster(&self) -> Option<ClusterId> {

@@ -12,7 +12,6 @@ mod tests;
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use bytes::Bytes;
 use http::uri::PathAndQuery;
@@ -33,8 +32,6 @@ use crate::wire::decode_refusal;
 use codec::RawCodec;
 use receive::{FrameService, PeerService};
 
-/// A keep-alive ping is sent after this time without data, and has the same timeout.
-const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// The number of frames between a sender and its stream. It is small, because waiting messages can still be combined
 /// into one frame.
 const FRAMES_IN_FLIGHT: usize = 4;
@@ -164,8 +161,8 @@ pub(crate) async fn serve(
     let server = Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .http2_keepalive_interval(Some(KEEP_ALIVE))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE));
+        .http2_keepalive_interval(Some(limits::PEER_PING_INTERVAL))
+        .http2_keepalive_timeout(Some(limits::PEER_PING_INTERVAL));
     let bounds = Bounds::for_peers(limits::peer_connections(descriptors_max()), &network.security);
     let service = |stopped| PeerService {
         frames: FrameService { handler, stopped },
@@ -177,8 +174,8 @@ pub(crate) async fn serve(
 fn configure(endpoint: Endpoint) -> Endpoint {
     endpoint
         .connect_timeout(2 * limits::CONNECT_TIMEOUT)
-        .http2_keep_alive_interval(KEEP_ALIVE)
-        .keep_alive_timeout(KEEP_ALIVE)
+        .http2_keep_alive_interval(limits::PEER_PING_INTERVAL)
+        .keep_alive_timeout(limits::PEER_PING_INTERVAL)
         .keep_alive_while_idle(true)
 }
 

@@ -161,11 +161,13 @@ impl Forwarder {
         }
     }
 
-    /// The leader for the next attempt, and its term. If that term is too old, a later attempt has the right one.
+    /// The leader for the next attempt, and its term.
+    ///
+    /// A hint has no term, so this assumes one election. If that is too low, the leader refuses the attempt. One too
+    /// high does no harm, because a node needs two more terms to lead again after another node.
     fn route(&self, partition: PartitionId, hint: Option<NodeId>) -> Option<(NodeId, Term)> {
         let (known, term) = (self.node().leader(partition), self.node().term(partition));
         match hint {
-            // This node has not heard of the last election yet.
             Some(leader) if hint != known => Some((leader, Term(term.0 + 1))),
             _ => Some((known?, term)),
         }

@@ -155,7 +155,8 @@ impl LockHandle {
     }
 }
 
-/// A waiter gets its reply after half of its lease, so that it can ask again before its place ends.
+/// A waiter gets its reply after half of its lease, so that it can ask again before its place ends. With a lease
+/// below [`WAITER_TIMEOUT_MIN`], its client must choose a shorter timeout.
 fn timeout_max(command: &Command) -> Duration {
     match command {
         Command::Lock(wanted) if wanted.waits => Duration::from_millis(wanted.ttl_ms / 2).max(WAITER_TIMEOUT_MIN),

@@ -20,7 +20,7 @@ use super::redb::last_run::LastRun;
 use super::redb::log_file::LogFile;
 use super::redb::meta::Meta;
 use super::redb::state::RedbState;
-use super::redb::{LOG_FILE, STATE_FILE};
+use super::redb::{LOG_FILE, STATE_FILE, state_file};
 use super::{FailureHandler, Founded, LastCommit, LogStore, Origin, PeerLife, Remember, StateStore, StorageError};
 use crate::clock::BoxFuture;
 use crate::config::LogEngine;
@@ -29,7 +29,7 @@ use crate::limits;
 use crate::raft::Membership;
 use crate::types::{ClusterId, Incarnation, NodeId, PartitionId, PastLife, StorageId};
 pub(crate) use checks::fit_log;
-use checks::{check_commits, check_copy, check_epoch, check_marks, check_no_engine, check_state};
+use checks::{check_commits, check_copy, check_epoch, check_marks, check_no_engine};
 
 /// The identity of a node, which its data directory must match.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,7 +81,7 @@ pub struct Options {
     pub log_blob_bytes_max: usize,
     /// The maximum number of obsolete rows that one transaction removes.
     pub leftover_rows_max: usize,
-    /// Whether the rows of each partition must fit its log. Those of a node always do.
+    /// Refuses rows that are ahead of their log, or behind it. A node sets this; tests may write rows without entries.
     pub checks_marks: bool,
     /// Why the directory is opened.
     pub purpose: Purpose,
@@ -265,7 +265,7 @@ pub fn open_with(
     begin_new(env, &log)?;
     let (stored, blobs) = open_log(env, &log, identity, &options)?;
     let state = NamedDatabase::open(&*env.disk, STATE_FILE, options.state_cache_bytes)?;
-    check_state(&log, &state, identity, &stored)?;
+    open_state(&log, &state, identity, &stored)?;
     if !stored.has_state {
         remember_state(&log)?;
     }
@@ -412,6 +412,43 @@ fn count_start(
     log.start(starts)?;
     database.commit(transaction)?;
     Ok((incarnation, earlier))
+}
+
+/// Checks that the state's file belongs to this log, and initialises it if it is new.
+fn open_state(
+    log: &NamedDatabase,
+    state: &NamedDatabase,
+    identity: &Identity,
+    stored: &Stored,
+) -> Result<(), StorageError> {
+    let transaction = state.begin_write()?;
+    {
+        let mut meta = Meta::open(state, &transaction)?;
+        let is_new = meta.is_new()?;
+        if is_new && stored.has_state {
+            let reason = format!("it is empty, but according to {LOG_FILE} it was written before");
+            return Err(state.corrupt(reason));
+        }
+        if is_new {
+            meta.begin(stored.storage_id)?;
+        }
+        let found = meta.check_format()?;
+        if found != stored.storage_id && !stored.has_state {
+            let reason = format!("it was missing or empty, but {STATE_FILE} was written before");
+            return Err(log.corrupt(reason));
+        }
+        if found != stored.storage_id {
+            return Err(state.mismatch(format!(
+                "belongs to storage {found}, but {LOG_FILE} belongs to storage {}: the two files come from different directories",
+                stored.storage_id
+            )));
+        }
+        // The log's file decides which node the directory belongs to. An interrupted change may have reached only that
+        // one.
+        meta.bind(identity)?;
+    }
+    state_file::create_tables(state, &transaction)?;
+    state.commit(transaction)
 }
 
 fn remember_state(log: &NamedDatabase) -> Result<(), StorageError> {

@@ -81,7 +81,7 @@ fn the_hold_of_the_call_stays() {
 #[test]
 fn the_hold_of_the_call_stays_if_its_node_stops() {
     let (setup, token, _) = Setup::with_lost_attempt();
-    setup.executor.world.drop_tasks("give up a place later");
+    setup.executor.world.drop_tasks("undo a late request");
     assert_eq!(setup.token_after_a_minute(), Some(token));
 }
 

@@ -858,8 +858,8 @@ pub mod lock_service_client {
         /// As TryLock, but if the lock is held, the acquisition waits in its line: first come, first served. The reply is LOCKED
         /// as soon as it gets the lock. If this takes too long, the reply is WAITING: for a unary call after three quarters of
         /// its deadline, in a pipeline after timeout_ms, so set that shorter than the time that you wait for the reply. The
-        /// client keeps its place if it sends the same request again before ttl_ms have passed since the last one. With a later
-        /// deadline, WAITING comes after half of ttl_ms, but not before 2 s.
+        /// client keeps its place if it sends the same request again before ttl_ms have passed since the last one. A request
+        /// never waits longer than max(ttl_ms / 2, 2 s).
         ///
         /// After the reply BUSY or PAUSED, this request does not wait: its place was lost, a newer request of the acquisition
         /// has replaced it, or the cluster has no lines at the moment. Pause for a moment, and send it again.
@@ -1127,8 +1127,8 @@ pub mod lock_service_server {
         /// As TryLock, but if the lock is held, the acquisition waits in its line: first come, first served. The reply is LOCKED
         /// as soon as it gets the lock. If this takes too long, the reply is WAITING: for a unary call after three quarters of
         /// its deadline, in a pipeline after timeout_ms, so set that shorter than the time that you wait for the reply. The
-        /// client keeps its place if it sends the same request again before ttl_ms have passed since the last one. With a later
-        /// deadline, WAITING comes after half of ttl_ms, but not before 2 s.
+        /// client keeps its place if it sends the same request again before ttl_ms have passed since the last one. A request
+        /// never waits longer than max(ttl_ms / 2, 2 s).
         ///
         /// After the reply BUSY or PAUSED, this request does not wait: its place was lost, a newer request of the acquisition
         /// has replaced it, or the cluster has no lines at the moment. Pause for a moment, and send it again.

@@ -69,6 +69,10 @@ impl Backend for Double {
         }
     }
 
+    fn check_term(&self, _: &LockRequest, _: Term) -> Result<(), RequestError> {
+        Ok(())
+    }
+
     fn cluster(&self) -> Option<ClusterId> {
         self.has_map.load(Ordering::Relaxed).then_some(ClusterId(5))
     }

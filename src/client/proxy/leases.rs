@@ -214,6 +214,7 @@ impl Proxy {
 
     /// Waits in line until the lease holds the lock, and returns the token. `None` if the lease has ended. If this
     /// fails or is dropped, the lease leaves the line, and frees the lock unless another call has returned it.
+    /// But a node that is cut off may not learn in time that its client has cancelled the call.
     pub async fn lock(&self, id: LeaseId, resource: Resource, info: Info) -> Result<Option<FencingToken>, ClientError> {
         let partition = resource.partition(self.partitions);
         if partition != self.home(id) && !self.open(id, partition).await? {
@@ -233,7 +234,7 @@ impl Proxy {
         let (outcome, in_doubt) = self.wait_in_line(Acquire { info, ..wanted }).await?;
         let token = granted(&outcome)?.map(|(token, _)| token);
         match token {
-            Some(token) if in_doubt => place.give_up_later(resource, token),
+            Some(token) if in_doubt => place.undo_late_request(resource, token),
             _ => place.forget(),
         }
         Ok(token)

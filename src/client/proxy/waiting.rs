@@ -20,9 +20,10 @@ const PAUSE: Duration = Duration::from_millis(100);
 const PLACE_MS_MIN: u64 = 1_500;
 /// The maximum time for which the command that gives up a place is repeated.
 const GIVE_UP_MAX: Duration = Duration::from_mins(10);
-/// After this time, a lost request cannot take effect any more: its node has closed the silent connection after 4 s,
-/// and the request has expired after [`ATTEMPT_MAX`].
+/// After this time, a lost request cannot take effect any more. The leader closes a silent connection, and a request
+/// that has arrived before expires. The rest is a margin for a busy node.
 const LATE_MAX: Duration = Duration::from_secs(15);
+const _: () = assert!(2 * limits::PEER_PING_INTERVAL.as_secs() + ATTEMPT_MAX.as_secs() < LATE_MAX.as_secs());
 
 /// A place in a line. Dropping it sends the command that gives it up.
 pub(super) struct Place {
@@ -40,7 +41,7 @@ impl Place {
     /// The waiting has ended with the hold `token`, but a lost request may still arrive. If the hold is released before
     /// that, the request takes the lock again, and a session would keep it. So this gives up the place later, unless
     /// the hold still exists.
-    pub fn give_up_later(mut self, resource: Resource, token: FencingToken) {
+    pub fn undo_late_request(mut self, resource: Resource, token: FencingToken) {
         // Dropping the task must not end the hold.
         let (client, give_up, lease) = (self.client.clone(), self.give_up.take(), self.lease);
         let later = async move {
@@ -48,12 +49,13 @@ impl Place {
                 client.env().clock.sleep(LATE_MAX).await;
                 match client.holder(resource.as_str()).await {
                     Ok(Some(holder)) if holder.fencing_token == token => return,
+                    // Dropping a place sends its command.
                     Ok(_) => return drop(Self { client, give_up, lease }),
                     Err(_) => {}
                 }
             }
         };
-        self.client.env().spawn.spawn("give up a place later", Box::pin(later));
+        self.client.env().spawn.spawn("undo a late request", Box::pin(later));
     }
 }
 

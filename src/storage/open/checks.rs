@@ -1,6 +1,6 @@
 //! Compares the files of a data directory with each other.
 
-use super::{Identity, Purpose, Stored};
+use super::Purpose;
 use crate::config::LogEngine;
 use crate::env::Env;
 use crate::raft::DurableLog;
@@ -67,43 +67,6 @@ pub(super) fn check_copy(env: &Env, purpose: Purpose) -> Result<(), StorageError
             Ok(())
         }
     }
-}
-
-/// Checks that the state's file belongs to this log, and initialises it if it is new.
-pub(super) fn check_state(
-    log: &NamedDatabase,
-    state: &NamedDatabase,
-    identity: &Identity,
-    stored: &Stored,
-) -> Result<(), StorageError> {
-    let transaction = state.begin_write()?;
-    {
-        let mut meta = Meta::open(state, &transaction)?;
-        let is_new = meta.is_new()?;
-        if is_new && stored.has_state {
-            let reason = format!("it is empty, but according to {LOG_FILE} it was written before");
-            return Err(state.corrupt(reason));
-        }
-        if is_new {
-            meta.begin(stored.storage_id)?;
-        }
-        let found = meta.check_format()?;
-        if found != stored.storage_id && !stored.has_state {
-            let reason = format!("it was missing or empty, but {STATE_FILE} was written before");
-            return Err(log.corrupt(reason));
-        }
-        if found != stored.storage_id {
-            return Err(state.mismatch(format!(
-                "belongs to storage {found}, but {LOG_FILE} belongs to storage {}: the two files come from different directories",
-                stored.storage_id
-            )));
-        }
-        // The log's file decides which node the directory belongs to. An interrupted change may have reached only that
-        // one.
-        meta.bind(identity)?;
-    }
-    state_file::create_tables(state, &transaction)?;
-    state.commit(transaction)
 }
 
 /// Checks that the rows of each partition fit its log.

@@ -106,7 +106,7 @@ impl LogFile {
         self.blobs.start(epoch)
     }
 
-    /// Records a clean stop, for the checks of the next start. The end of an inspection is none.
+    /// Records a clean stop, for the checks of the next start. Does nothing after an inspection.
     ///
     /// # Errors
     /// [`StorageError`] if redb fails.
