@@ -128,9 +128,10 @@ async fn a_recovery_ends_the_leases_of_etcd() {
     let mut client = connect(&cluster).await;
     assert_eq!(client.lease_time_to_live(lease, None).await.unwrap().ttl(), -1);
     assert!(client.leases().await.unwrap().leases().is_empty());
-    client.lease_revoke(lease).await.unwrap();
+    // A new lease with this id would find the links of the old one.
+    client.lease_revoke(lease).await.unwrap_err();
     let with_id = etcd_client::LeaseGrantOptions::new().with_id(lease);
-    client.lease_grant(600, Some(with_id)).await.unwrap();
+    client.lease_grant(600, Some(with_id)).await.unwrap_err();
 }
 
 /// Symptom: two clusters granted the same locks. Cause: the other nodes hung during `kapu recover`, and returned.

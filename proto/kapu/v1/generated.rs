@@ -859,7 +859,7 @@ pub mod lock_service_client {
         /// as soon as it gets the lock. If this takes too long, the reply is WAITING: for a unary call after three quarters of
         /// its deadline, in a pipeline after timeout_ms, so set that shorter than the time that you wait for the reply. The
         /// client keeps its place if it sends the same request again before ttl_ms have passed since the last one. A request
-        /// never waits longer than max(ttl_ms / 2, 2 s).
+        /// waits in the line for at most max(ttl_ms / 2, 2 s).
         ///
         /// After the reply BUSY or PAUSED, this request does not wait: its place was lost, a newer request of the acquisition
         /// has replaced it, or the cluster has no lines at the moment. Pause for a moment, and send it again.
@@ -1128,7 +1128,7 @@ pub mod lock_service_server {
         /// as soon as it gets the lock. If this takes too long, the reply is WAITING: for a unary call after three quarters of
         /// its deadline, in a pipeline after timeout_ms, so set that shorter than the time that you wait for the reply. The
         /// client keeps its place if it sends the same request again before ttl_ms have passed since the last one. A request
-        /// never waits longer than max(ttl_ms / 2, 2 s).
+        /// waits in the line for at most max(ttl_ms / 2, 2 s).
         ///
         /// After the reply BUSY or PAUSED, this request does not wait: its place was lost, a newer request of the acquisition
         /// has replaced it, or the cluster has no lines at the moment. Pause for a moment, and send it again.

@@ -74,8 +74,6 @@ pub struct LeaseStatus {
     pub expires_in_ms: u64,
     home: Session,
     is_closing: bool,
-    /// A recovery has ended it. Its id stays in use until it is revoked, or until its time is over.
-    is_lost: bool,
 }
 
 /// One session of a lease. The token distinguishes it from earlier ones with the same name.
@@ -137,7 +135,7 @@ impl Proxy {
     /// The lease with this id, if it exists. After a keep-alive that has failed, its sessions have different times
     /// left. The shortest one counts.
     pub async fn time_to_live(&self, id: LeaseId) -> Result<Option<LeaseStatus>, ClientError> {
-        let Some(mut lease) = self.lease(id).await?.filter(|lease| !lease.is_lost) else {
+        let Some(mut lease) = self.lease(id).await? else {
             return Ok(None);
         };
         let Some(links) = self.links(id, lease.home).await? else {
@@ -155,7 +153,9 @@ impl Proxy {
     async fn lease(&self, id: LeaseId) -> Result<Option<LeaseStatus>, ClientError> {
         let partition = self.home(id);
         let holder = self.client.holder(self.session(id, partition).as_str()).await?;
-        Ok(holder.and_then(|holder| {
+        // A recovery ends all sessions, but keeps them closed. A revocation must not free such an id: the lost links
+        // would stay, and end the next lease with that id.
+        Ok(holder.filter(|holder| !holder.is_lost).and_then(|holder| {
             let (ttl_ms, is_closing) = match Home::decode(&holder.info)? {
                 Home::Open { ttl_ms } => (ttl_ms, false),
                 Home::Closing => (holder.expires_in_ms, true),
@@ -163,7 +163,6 @@ impl Proxy {
             Some(LeaseStatus {
                 ttl_ms,
                 is_closing,
-                is_lost: holder.is_lost,
                 expires_in_ms: holder.expires_in_ms,
                 home: Session {
                     partition,
