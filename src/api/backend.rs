@@ -111,8 +111,9 @@ impl Backend for Forwarder {
         self.own().check_cluster(cluster)
     }
 
-    fn check_term(&self, request: &Request, term: Term) -> Result<(), RequestError> {
-        self.own().check_term(request, term)
+    /// Only other nodes may name a term, so the port for clients ignores it.
+    fn check_term(&self, _: &Request, _: Term) -> Result<(), RequestError> {
+        Ok(())
     }
 
     fn cluster(&self) -> Option<ClusterId> {
