@@ -26,16 +26,14 @@ async fn a_leader_that_loses_begins_again_unless_it_was_asked_to_stop() {
     let cluster = Cluster::start(1).await;
     let directory = tempfile::tempdir().expect("a temporary directory");
     let file = |name| directory.path().join(name);
-    let (starts, busy, log, reloaded) = (file("starts"), file("busy"), file("stderr"), file("reloaded"));
-    let script = format!(
-        "trap 'touch {}' HUP; echo $KAPU_FENCING_TOKEN >> '{}'; trap 'while [ -e {} ]; do sleep 0.05; done; exit 0' TERM; while :; do sleep 0.05; done",
-        reloaded.display(),
-        starts.display(),
-        busy.display()
-    );
-    let line = ["elect", "a", "--ttl", "1h", "--grace", "1m", "--", "sh", "-c", &script];
+    let [starts, busy, log, reloaded, stopping] = ["starts", "busy", "stderr", "reloaded", "stopping"].map(file);
+    // The start is reported after the traps are set: an earlier signal would end the shell.
+    let script = "trap 'touch reloaded' HUP; \
+        trap 'while [ -e busy ]; do touch stopping; sleep 0.05; done; exit 0' TERM; \
+        echo $KAPU_FENCING_TOKEN >> starts; while :; do sleep 0.05; done";
+    let line = ["elect", "a", "--ttl", "1h", "--grace", "1m", "--", "sh", "-c", script];
     let stderr = std::fs::File::create(&log).expect("a file in a temporary directory");
-    let mut leader = Process::start(cluster.at(&line).stderr(stderr));
+    let mut leader = Process::start(cluster.at(&line).current_dir(&directory).stderr(stderr));
 
     let token = started(&starts, 1).await;
     // With `nohup`, `kapu` ignores the signal.
@@ -48,6 +46,7 @@ async fn a_leader_that_loses_begins_again_unless_it_was_asked_to_stop() {
 
     std::fs::File::create(&busy).expect("a file in a temporary directory");
     leader.signal(Signal::TERM);
+    until("the command gets SIGTERM", async || stopping.exists().then_some(())).await;
     cluster.run_kapu(&["force-release", "a", "--token", &token]).await;
     until("the second loss is noticed", async || {
         let text = std::fs::read_to_string(&log).ok()?;
