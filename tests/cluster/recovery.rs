@@ -111,13 +111,8 @@ async fn a_recovery_ends_the_leases_of_etcd() {
     let lease = connect(&cluster).await.lease_grant(600, None).await.unwrap().id();
     // At the first feature level, a recovery keeps the sessions.
     let has_level = async || {
-        (cluster.client().await.administrator().status().await[0]
-            .1
-            .as_ref()
-            .ok()?
-            .level
-            == FeatureLevel::CURRENT)
-            .then_some(())
+        let (_, status) = cluster.client().await.administrator().status().await.remove(0);
+        status.ok().filter(|status| status.level == FeatureLevel::CURRENT)
     };
     until("the cluster uses all features", has_level).await;
     cluster.terminate(NodeId(1)).await;

@@ -16,6 +16,8 @@ use kapu::status::PartitionStatus;
 use kapu::types::{LogTime, NodeId, PartitionId};
 
 pub const P: PartitionId = PartitionId(0);
+/// A test that waits longer than this has failed.
+const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A command that creates a row that is too large to be sent to a follower.
 pub const TOO_LARGE: &[u8] = b"too large";
@@ -219,9 +221,11 @@ pub fn status(handle: &NodeHandle) -> PartitionStatus {
     handle.status().partitions.remove(0)
 }
 
-/// Waits until the condition is true, without a timeout.
+/// Waits until the condition is true. Panics after [`DEADLINE`].
 pub async fn eventually(mut is_so: impl FnMut() -> bool) {
+    let start = SystemClock.now();
     while !is_so() {
+        assert!(SystemClock.now() - start < DEADLINE, "the condition is still false");
         SystemClock.sleep(Duration::from_millis(1)).await;
     }
 }

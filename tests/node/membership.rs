@@ -19,9 +19,8 @@ async fn a_fourth_node_joins_and_the_leader_leaves() {
     cluster.replicate("a").await;
     let fourth = cluster.join(cluster.builder(4)).await;
     // After a node has joined, the planner may move the leader.
-    while fourth.wait_for_leader(P).await.unwrap().0 != cluster.leader().await {
-        tokio::task::yield_now().await;
-    }
+    let known = || fourth.leader(P);
+    eventually(|| known().is_some() && (1..=3).all(|id| cluster.handle(id).leader(P) == known())).await;
 
     let leader = cluster.leader().await;
     let failed = cluster.node(leader).failed();

@@ -46,6 +46,14 @@ async fn elect(nodes: &[LockHandle], to: NodeId) {
 /// Symptom: a lease of etcd took a lock again after its `Unlock`, and kept it as long as its program ran.
 #[tokio::test]
 async fn a_delayed_request_is_refused_when_its_leader_leads_again() {
+    tokio::select! {
+        biased;
+        () = delay_a_request() => {}
+        () = SystemClock.sleep(Duration::from_secs(60)) => panic!("the old leader has not refused the request"),
+    }
+}
+
+async fn delay_a_request() {
     let voters: BTreeMap<_, _> = (1..=2).map(|id| (NodeId(id), format!("node-{id}:1"))).collect();
     let (network, mut running, mut nodes) = (MemoryNetwork::default(), Vec::new(), Vec::new());
     for id in voters.keys() {
