@@ -74,6 +74,11 @@ impl Client {
         }
     }
 
+    /// As [`Client::holder`], but a holder that has lost the lock does not count.
+    pub(crate) async fn present_holder(&self, name: &str) -> Result<Option<Holder>, ClientError> {
+        Ok(self.holder(name).await?.filter(|holder| !holder.is_lost))
+    }
+
     /// Ends a hold of another program, for example if that hangs. Returns false if there is no such hold any more: a
     /// later one has another token, and is not affected. The other program is told, but may work for a moment longer.
     /// If it has set a lock delay, the lock opens when that is over.

@@ -152,10 +152,10 @@ impl Proxy {
     /// The lease as its home session describes it.
     async fn lease(&self, id: LeaseId) -> Result<Option<LeaseStatus>, ClientError> {
         let partition = self.home(id);
-        let holder = self.client.holder(self.session(id, partition).as_str()).await?;
         // A recovery ends all sessions, but keeps them closed. A revocation must not free such an id: the lost links
         // would stay, and end the next lease with that id.
-        Ok(holder.filter(|holder| !holder.is_lost).and_then(|holder| {
+        let holder = self.client.present_holder(self.session(id, partition).as_str()).await?;
+        Ok(holder.and_then(|holder| {
             let (ttl_ms, is_closing) = match Home::decode(&holder.info)? {
                 Home::Open { ttl_ms } => (ttl_ms, false),
                 Home::Closing => (holder.expires_in_ms, true),

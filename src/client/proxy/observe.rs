@@ -122,6 +122,5 @@ async fn next_holder(watch: &mut Watch, resource: &Resource) -> Result<Observed,
 }
 
 async fn present_holder(client: &Client, name: &str) -> Result<Option<Observed>, ClientError> {
-    let holder = client.holder(name).await?;
-    Ok(holder.filter(|holder| !holder.is_lost).map(Observed::from))
+    Ok(client.present_holder(name).await?.map(Observed::from))
 }
