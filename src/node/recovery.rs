@@ -324,8 +324,7 @@ impl Ending {
         let (node, partitions) = (home.node_id, home.partitions);
         let loaded = opened.state.load(partition, &mut |_, _| Ok(()))?;
         let storage::Recovered { hard_state, log } = opened.log.recover(partition)?;
-        let mark = loaded.mark;
-        let is_replaced = loaded.installed && !log.has(mark.applied);
+        let (is_replaced, mark) = (loaded.replaces(&log), loaded.mark);
         let (base, last) = if is_replaced {
             (mark.applied, mark.applied)
         } else {

@@ -18,6 +18,7 @@ mod open;
 mod origin;
 mod panic_watch;
 mod read;
+mod receipt;
 mod recovery;
 mod redb;
 mod ring;
@@ -184,6 +185,14 @@ pub struct Loaded {
     pub mark: StateMark,
     /// Whether the rows come from an installed snapshot and were not changed since. Then the log may end before them.
     pub installed: bool,
+}
+
+impl Loaded {
+    /// Whether the rows come from a snapshot that is not part of `log`. The node has crashed before it could replace
+    /// that log.
+    pub(crate) fn replaces(&self, log: &DurableLog) -> bool {
+        self.installed && !log.has(self.mark.applied)
+    }
 }
 
 /// Changed rows, with the new mark.

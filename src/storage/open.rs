@@ -15,6 +15,7 @@ use rand::RngExt as _;
 use super::blobs::{Blobs, SQLITE_WAL_FILE};
 use super::file::created_us;
 use super::log::{CollectBounds, Logs};
+use super::receipt::{RECEIPT_FILE, Receipt};
 use super::redb::database::NamedDatabase;
 use super::redb::last_run::LastRun;
 use super::redb::log_file::LogFile;
@@ -29,7 +30,7 @@ use crate::limits;
 use crate::raft::Membership;
 use crate::types::{ClusterId, Incarnation, NodeId, PartitionId, PastLife, StorageId};
 pub(crate) use checks::fit_log;
-use checks::{check_commits, check_copy, check_epoch, check_marks, check_no_engine};
+use checks::{check_commits, check_copy, check_epoch, check_marks, check_no_engine, check_receipt};
 
 /// The identity of a node, which its data directory must match.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -170,7 +171,9 @@ pub struct Opened {
 /// The names of the data files. This includes those of all log engines; a directory has those of only one.
 pub fn file_names() -> impl Iterator<Item = &'static str> {
     let engines = LogEngine::ALL.map(LogEngine::file);
-    [LOG_FILE, STATE_FILE, SQLITE_WAL_FILE].into_iter().chain(engines)
+    [LOG_FILE, STATE_FILE, SQLITE_WAL_FILE, RECEIPT_FILE]
+        .into_iter()
+        .chain(engines)
 }
 
 /// Opens the data directory of `env`, or creates it, and starts the tasks that write.
@@ -264,12 +267,14 @@ pub fn open_with(
     let log = NamedDatabase::open(&*env.disk, LOG_FILE, options.log_cache_bytes)?;
     begin_new(env, &log)?;
     let (stored, blobs) = open_log(env, &log, identity, &options)?;
+    let receipt = Receipt::open(&*env.disk, stored.engine, stored.storage_id)?;
+    check_receipt(&*blobs, receipt.as_ref(), options.purpose)?;
     let state = NamedDatabase::open(&*env.disk, STATE_FILE, options.state_cache_bytes)?;
     open_state(&log, &state, identity, &stored)?;
     if !stored.has_state {
         remember_state(&log)?;
     }
-    let (log, scanned) = LogFile::load(log, blobs, identity.logs())?;
+    let (log, scanned) = LogFile::load(log, blobs, receipt, identity.logs())?;
     if options.checks_marks {
         check_marks(&log, &state)?;
     }
@@ -367,7 +372,7 @@ fn open_log(
         check_epoch(log, &*blobs, starts)?;
         let at_last_start = meta.lives()?.last().map_or(0, |life| life.commits);
         let last_run = LastRun::open(log, &transaction)?;
-        check_commits(&*blobs, at_last_start.max(last_run.last_blob()?))?;
+        check_commits(&*blobs, LOG_FILE, at_last_start.max(last_run.last_blob()?))?;
         let file = env.disk.directory().map(|directory| directory.join(engine.file()));
         let blobs_created = file.and_then(|file| created_us(&file));
         if last_run.is_copy(blobs_created)? {

@@ -8,7 +8,7 @@ use kapu::env::Disk as _;
 use kapu::storage::conformance::{self, PARTITIONS};
 use kapu::storage::file::FileDisk;
 use kapu::storage::memory::{MemoryLog, MemoryState};
-use kapu::storage::{self, Identity, Opened, Options, StorageError};
+use kapu::storage::{self, Identity, Opened, Options, Purpose, StorageError};
 
 use crate::support::{entry, env_with_threads, identity, log_write, no_failure, runtime, small_options};
 
@@ -34,9 +34,9 @@ fn the_log_conforms_with_all_engines() {
 }
 
 /// Writes one entry, and waits until it is durable.
-fn commit(opened: &Opened, index: u64) {
+fn commit(opened: &Opened, index: u64, payload: &str) {
     let (done, finished) = std::sync::mpsc::channel();
-    let write = log_write(0, None, vec![entry(1, index, "x")], move || done.send(()).unwrap());
+    let write = log_write(0, None, vec![entry(1, index, payload)], move || done.send(()).unwrap());
     opened.log.write(vec![write]);
     finished.recv().unwrap();
 }
@@ -57,15 +57,12 @@ fn an_older_copy_of_the_recent_commits_is_refused_after_a_clean_stop() {
             storage::file_names().any(|known| known == name),
             "a running node must watch {name}"
         );
-        commit(&opened, 1);
+        commit(&opened, 1, "x");
         let copy = std::fs::read(&path).unwrap();
-        commit(&opened, 2);
+        commit(&opened, 2, "x");
         drop(opened);
-        runtime().block_on(std::mem::replace(&mut files.closed, Box::pin(async {})));
-        std::fs::write(&path, copy).unwrap();
-        let env = env_with_threads(FileDisk::new(files.directory.path()));
-        let opened = storage::open_with(&env, &identity(PARTITIONS), no_failure(), small_options());
-        let error = opened.err().expect(name).to_string();
+        files.change(name, |bytes| *bytes = copy);
+        let error = files.try_open(Purpose::Run).err().expect(name).to_string();
         assert!(
             error.contains("ends at group commit 1, but log.redb has recorded 2"),
             "{error}"
@@ -76,43 +73,64 @@ fn an_older_copy_of_the_recent_commits_is_refused_after_a_clean_stop() {
 /// Changes the content of a file.
 type Damage = fn(&mut Vec<u8>);
 
+/// The entry in the last group commit of [`Files::crashed`].
+const LAST: &str = "the last entry";
+
+fn flip_last_entry(bytes: &mut [u8]) {
+    let at = bytes.windows(LAST.len()).rposition(|part| part == LAST.as_bytes());
+    bytes[at.expect("the file has the entry")] ^= 1;
+}
+
 /// Symptom: a lost or damaged file was replaced by an empty or shorter one. Acknowledged entries and votes were gone.
+/// Symptom: redb and SQLite took a damaged last commit for an interrupted one, and a single node repeated its token.
 #[test]
 fn a_lost_file_of_recent_commits_is_refused() {
-    let (wal, flip) = ("blobs.sqlite-wal", |bytes: &mut Vec<u8>| {
-        let quarter = bytes.len() / 4;
-        bytes[quarter] ^= 1;
-    });
-    let flip_salt = |bytes: &mut Vec<u8>| bytes[16] ^= 1;
-    let cases: [(_, _, Damage); 5] = [
+    let wal = "blobs.sqlite-wal";
+    let cases: [(_, _, Damage); 9] = [
         (LogEngine::Ring, "log.blobs", Vec::clear),
+        (LogEngine::Ring, "log.blobs", |bytes| flip_last_entry(bytes)),
         (LogEngine::Redb, "blobs.redb", Vec::clear),
+        (LogEngine::Redb, "blobs.redb", |bytes| flip_last_entry(bytes)),
         (LogEngine::Sqlite, wal, Vec::clear),
-        (LogEngine::Sqlite, wal, flip),
-        (LogEngine::Sqlite, wal, flip_salt),
+        (LogEngine::Sqlite, wal, |bytes| flip_last_entry(bytes)),
+        (LogEngine::Sqlite, wal, |bytes| bytes.truncate(bytes.len() / 2)),
+        // The header, and the first frame.
+        (LogEngine::Sqlite, wal, |bytes| bytes[16] ^= 1),
+        (LogEngine::Sqlite, wal, |bytes| bytes[100] ^= 1),
     ];
-    for (engine, name, damage) in cases {
-        let mut files = Files::new();
-        files.engine = Some(engine);
-        let opened = files.open();
-        (1..=5).for_each(|index| commit(&opened, index));
-        drop(opened);
-        runtime().block_on(std::mem::replace(&mut files.closed, Box::pin(async {})));
-        let file = FileDisk::new(files.directory.path()).open(name).unwrap();
-        let mut bytes = vec![0; file.len().unwrap() as usize];
-        file.read(0, &mut bytes).unwrap();
-        damage(&mut bytes);
-        file.set_len(0).unwrap();
-        file.write(0, &bytes).unwrap();
-        drop(file);
-        let env = env_with_threads(FileDisk::new(files.directory.path()));
-        let opened = storage::open_with(&env, &identity(PARTITIONS), no_failure(), small_options());
-        // The engine itself must detect the damage: after a crash, the number of commits is not known.
-        assert!(
-            matches!(&opened, Err(StorageError::Corrupt { reason, .. }) if !reason.contains("has recorded")),
-            "{name}: {:?}",
-            opened.err()
-        );
+    for (case, (engine, name, damage)) in cases.into_iter().enumerate() {
+        let mut files = Files::crashed(engine);
+        files.change(name, damage);
+        // The first attempt must not hide the damage from the second one.
+        for _ in 0..2 {
+            let error = files.try_open(Purpose::Run).err();
+            assert!(matches!(error, Some(StorageError::Corrupt { .. })), "{case}: {error:?}");
+        }
+    }
+}
+
+#[test]
+fn a_recovery_accepts_that_the_last_commit_is_lost() {
+    for (engine, name) in [(LogEngine::Redb, "blobs.redb"), (LogEngine::Sqlite, "blobs.sqlite-wal")] {
+        let mut files = Files::crashed(engine);
+        files.change(name, |bytes| flip_last_entry(bytes));
+        drop(files.try_open(Purpose::Inspect).unwrap());
+        let error = files.try_open(Purpose::RunDespiteRefusal).err().expect(name);
+        let numbers = "ends at group commit 4, but blobs.last has recorded 5";
+        assert!(error.to_string().contains(numbers), "{error}");
+        drop(files.try_open(Purpose::Recover).unwrap());
+        assert_eq!(files.open().last_commit.get(), 4);
+    }
+}
+
+/// Earlier versions have no such file, and its last write may be interrupted.
+#[test]
+fn a_missing_or_damaged_receipt_loses_nothing() {
+    let cases: [Damage; 3] = [Vec::clear, |bytes| bytes.truncate(9), |bytes| bytes[1] ^= 1];
+    for damage in cases {
+        let mut files = Files::crashed(LogEngine::Redb);
+        files.change("blobs.last", damage);
+        assert_eq!(files.open().last_commit.get(), 5);
     }
 }
 
@@ -171,13 +189,8 @@ fn the_engine_of_a_data_directory_cannot_be_changed() {
     let mut files = Files::new();
     files.engine = Some(LogEngine::Redb);
     drop(files.open());
-    runtime().block_on(std::mem::replace(&mut files.closed, Box::pin(async {})));
-    let env = env_with_threads(FileDisk::new(files.directory.path()));
-    let options = Options {
-        log_engine: Some(LogEngine::Ring),
-        ..small_options()
-    };
-    let Err(error) = storage::open_with(&env, &identity(PARTITIONS), no_failure(), options) else {
+    files.engine = Some(LogEngine::Ring);
+    let Err(error) = files.try_open(Purpose::Run) else {
         panic!("the directory was opened with another engine");
     };
     assert!(error.to_string().contains("created with --log-engine redb"), "{error}");
@@ -217,16 +230,59 @@ impl Files {
         self.open_as(&identity(PARTITIONS))
     }
 
-    /// Opens the directory after it was closed.
+    /// A directory as a crash after five group commits leaves it.
+    #[expect(clippy::disallowed_methods, reason = "the test undoes the clean stop")]
+    fn crashed(engine: LogEngine) -> Self {
+        let mut files = Self::new();
+        files.engine = Some(engine);
+        let opened = files.open();
+        (1..=4).for_each(|index| commit(&opened, index, "x"));
+        commit(&opened, 5, LAST);
+        let read = |name| Some((name, std::fs::read(files.directory.path().join(name)).ok()?));
+        let contents: Vec<_> = storage::file_names().filter_map(read).collect();
+        drop(opened);
+        for (name, content) in contents {
+            files.change(name, |bytes| *bytes = content);
+        }
+        files
+    }
+
+    /// Changes a file after the directory was closed. It stays the same file, so it is not taken for a copy.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the test damages a file behind the store's back"
+    )]
+    fn change(&mut self, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
+        self.wait_until_closed();
+        let path = self.directory.path().join(name);
+        let mut bytes = std::fs::read(&path).unwrap();
+        change(&mut bytes);
+        std::fs::write(&path, bytes).unwrap();
+    }
+
+    fn wait_until_closed(&mut self) {
+        runtime().block_on(std::mem::replace(&mut self.closed, Box::pin(async {})));
+    }
+
     fn open_as(&mut self, identity: &Identity) -> Opened {
-        runtime().block_on(&mut self.closed);
+        self.try_open_as(identity, Purpose::Run).unwrap()
+    }
+
+    fn try_open(&mut self, purpose: Purpose) -> Result<Opened, StorageError> {
+        self.try_open_as(&identity(PARTITIONS), purpose)
+    }
+
+    /// Opens the directory after it was closed.
+    fn try_open_as(&mut self, identity: &Identity, purpose: Purpose) -> Result<Opened, StorageError> {
+        self.wait_until_closed();
         let env = env_with_threads(FileDisk::new(self.directory.path()));
         let options = Options {
             log_engine: self.engine,
+            purpose,
             ..small_options()
         };
-        let mut opened = storage::open_with(&env, identity, no_failure(), options).unwrap();
-        self.closed = std::mem::replace(&mut opened.closed, Box::pin(async {}));
-        opened
+        let mut opened = storage::open_with(&env, identity, no_failure(), options)?;
+        std::mem::swap(&mut self.closed, &mut opened.closed);
+        Ok(opened)
     }
 }

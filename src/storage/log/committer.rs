@@ -251,7 +251,7 @@ impl Committer {
         while !self.file.blobs().has_room(self.encoder.len()) {
             self.collector.step(&self.file)?;
         }
-        self.file.blobs().append(seq, self.encoder.seal(seq))?;
+        self.file.append(seq, self.encoder.seal(seq))?;
         self.disk.linger().await;
         self.collector.push(self.encoder.len());
         self.encoder.clear();

@@ -5,6 +5,7 @@ use crate::config::LogEngine;
 use crate::env::Env;
 use crate::raft::DurableLog;
 use crate::storage::blobs::Blobs;
+use crate::storage::receipt::{RECEIPT_FILE, Receipt};
 use crate::storage::redb::database::NamedDatabase;
 use crate::storage::redb::log_file::{LogFile, lost_log};
 use crate::storage::redb::meta::Meta;
@@ -41,16 +42,28 @@ pub(super) fn check_epoch(log: &NamedDatabase, blobs: &dyn Blobs, starts: u64) -
     Ok(())
 }
 
-/// Checks that the blobs reach the last group commit that an earlier start or stop has recorded.
-pub(super) fn check_commits(blobs: &dyn Blobs, recorded: u64) -> Result<(), StorageError> {
+/// Checks that the blobs reach the last group commit that `file` has recorded.
+pub(super) fn check_commits(blobs: &dyn Blobs, file: &str, recorded: u64) -> Result<(), StorageError> {
     let last = blobs.seqs().end - 1;
     if last < recorded {
         let reason = format!(
-            "it ends at group commit {last}, but {LOG_FILE} has recorded {recorded}, so it is damaged or an older copy"
+            "it ends at group commit {last}, but {file} has recorded {recorded}, so it is damaged or an older copy"
         );
         return Err(StorageError::corrupt(blobs.file(), reason));
     }
     Ok(())
+}
+
+/// Checks that the engine has not dropped a commit that was durable. A recovery needs no complete log.
+pub(super) fn check_receipt(
+    blobs: &dyn Blobs,
+    receipt: Option<&Receipt>,
+    purpose: Purpose,
+) -> Result<(), StorageError> {
+    match (receipt, purpose) {
+        (None, _) | (_, Purpose::Inspect | Purpose::Recover) => Ok(()),
+        (Some(receipt), _) => check_commits(blobs, RECEIPT_FILE, receipt.read()?),
+    }
 }
 
 /// Checks that a copy that may lack the last commits can be used for this purpose.
@@ -84,12 +97,12 @@ pub(super) fn check_marks(log: &LogFile, state: &NamedDatabase) -> Result<(), St
 pub fn fit_log(
     partition: PartitionId,
     (log, log_file): (DurableLog, &str),
-    Loaded { mark, installed }: &Loaded,
+    loaded: &Loaded,
 ) -> Result<DurableLog, StorageError> {
-    let applied = mark.applied.index;
-    if *installed && !log.has(mark.applied) {
-        return Ok(DurableLog::after_snapshot(mark.applied));
+    if loaded.replaces(&log) {
+        return Ok(DurableLog::after_snapshot(loaded.mark.applied));
     }
+    let applied = loaded.mark.applied.index;
     let (first, last) = (log.base.index.next(), log.last.index);
     let reason = format!(
         "{STATE_FILE} contains partition {partition} up to entry {applied}, but the log has the entries {first} to {last}. {PUT_BACK}"

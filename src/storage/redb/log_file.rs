@@ -24,6 +24,7 @@ use crate::storage::blobs::{Blobs, Place};
 use crate::storage::log::index::{Location, LogIndex, Run};
 use crate::storage::log::record::{self, Record, RecordError, Span};
 use crate::storage::read::{Budget, missing};
+use crate::storage::receipt::Receipt;
 use crate::storage::{Fact, LogWrite, StorageError};
 use crate::types::{Index, PartitionId, StorageId};
 
@@ -39,6 +40,7 @@ const MOVED_READ_ENTRIES: u64 = 16;
 pub struct LogFile {
     database: NamedDatabase,
     blobs: Box<dyn Blobs>,
+    receipt: Option<Receipt>,
     indexes: RwLock<Vec<LogIndex>>,
     /// False in an inspection.
     has_started: AtomicBool,
@@ -103,7 +105,22 @@ impl LogFile {
     /// As [`Blobs::start`].
     pub fn start(&self, epoch: u64) -> Result<(), StorageError> {
         self.has_started.store(true, Relaxed);
-        self.blobs.start(epoch)
+        self.blobs.start(epoch)?;
+        // A recovery may continue with fewer blobs.
+        self.write_receipt(self.blobs.seqs().end - 1)
+    }
+
+    /// Writes the blob `seq`. After this, it may be acknowledged.
+    ///
+    /// # Errors
+    /// As [`Blobs::append`].
+    pub fn append(&self, seq: u64, blob: &[u8]) -> Result<(), StorageError> {
+        self.blobs.append(seq, blob)?;
+        self.write_receipt(seq)
+    }
+
+    fn write_receipt(&self, seq: u64) -> Result<(), StorageError> {
+        self.receipt.as_ref().map_or(Ok(()), |receipt| receipt.write(seq))
     }
 
     /// Records a clean stop, for the checks of the next start. Does nothing after an inspection.
@@ -138,6 +155,7 @@ impl LogFile {
     pub fn load(
         database: NamedDatabase,
         blobs: Box<dyn Blobs>,
+        receipt: Option<Receipt>,
         partitions: u32,
     ) -> Result<(Self, Scanned), StorageError> {
         let (indexes, found) = scan::scan(&database, &*blobs, partitions)?;
@@ -145,6 +163,7 @@ impl LogFile {
             Self {
                 database,
                 blobs,
+                receipt,
                 indexes: RwLock::new(indexes),
                 has_started: AtomicBool::new(false),
             },
