@@ -2,7 +2,7 @@
 //!
 //! The fencing tokens of a partition have no gaps. So a lost, repeated or late event is seen at once, without other
 //! evidence. From time to time, the subscriber stops and continues at its last position, as a program does that
-//! restarts.
+//! restarts. Sometimes it continues at an older one, so that a leader must also serve events from before its election.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,9 +25,11 @@ const RESTART_ODDS: u32 = 40;
 /// and one of so many restarts takes longer than the nodes keep events without a watcher.
 const PAUSE_ODDS: u32 = 15;
 const PAUSE: Duration = Duration::from_secs(2);
+/// One of so many restarts continues at the position that the last such restart has left.
+const RETURN_ODDS: u32 = 6;
 
 /// What a subscriber knows about a partition.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Known {
     /// The last token that was granted; zero if none was seen.
     last: u64,
@@ -87,6 +89,7 @@ pub async fn run(common: Arc<Common>, number: u64, stopped: watch::Receiver<bool
 async fn follow(actor: &mut Actor, mut watch: Watch) {
     let partitions = actor.common.setting.partitions;
     let mut known = BTreeMap::<PartitionId, Known>::new();
+    let mut earlier = (watch.position(), known.clone());
     let mut stopped = actor.stopped.clone();
     loop {
         let event = tokio::select! {
@@ -111,7 +114,10 @@ async fn follow(actor: &mut Actor, mut watch: Watch) {
             Err(_) => actor.note("watch_errors"),
         }
         if actor.rng.random_range(0..RESTART_ODDS) == 0 {
-            let position = watch.position().to_string().parse().expect("it was just written");
+            let mut position = watch.position().to_string().parse().expect("it was just written");
+            if actor.rng.random_range(0..RETURN_ODDS) == 0 {
+                (position, known) = std::mem::replace(&mut earlier, (position, known));
+            }
             if actor.rng.random_range(0..PAUSE_ODDS) == 0 {
                 drop(watch);
                 actor.rest(PAUSE).await;
