@@ -18,7 +18,7 @@ use crate::world::links::Place;
 use crate::world::true_sleep;
 
 /// Maximum time for the election of another leader.
-const ELECTION_MAX: Duration = Duration::from_secs(5);
+pub(super) const ELECTION_MAX: Duration = Duration::from_secs(5);
 
 /// The leader of a partition is cut off from its peers, but not from all clients, until another leader is elected.
 /// Then the links are restored, and the new leader may fail at once.
@@ -181,7 +181,7 @@ impl Inject for DeposedLeader {
 }
 
 /// The leader of the partition. If two nodes act as leader, the one with the greater term.
-fn leader(cluster: &Cluster, partition: u32) -> Option<Leadership> {
+pub(super) fn leader(cluster: &Cluster, partition: u32) -> Option<Leadership> {
     let leads = |node| {
         let status = cluster.status(node)?;
         let replica = status.partitions.get(partition as usize)?;

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use kapu::raft::Standing;
 use kapu::types::NodeId;
+use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
 use super::Inject;
-use super::schedule::OfMembers;
+use super::schedule::{OfMembers, Random};
 use crate::cluster::{Cluster, Register, wait_until};
 use crate::nemesis::{CHANGE_MAX, Injector};
 use crate::world::true_sleep;
@@ -155,5 +156,27 @@ impl Inject for RemoveWrong {
             true => dead.iter().for_each(|node| stall(*node, false)),
             false => dead.iter().for_each(|node| cluster.start(*node)),
         }
+    }
+}
+
+/// [`RemoveWrong`] with hung disks. It needs several seconds without other changes of the members, so it also happens
+/// in runs that have none.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RemoveBesideHung {
+    choice: u64,
+}
+
+impl RemoveBesideHung {
+    pub fn draw(random: &mut Random<'_>) -> Self {
+        Self {
+            choice: random.rng.random(),
+        }
+    }
+}
+
+impl Inject for RemoveBesideHung {
+    async fn inject(&self, injector: &Injector) {
+        let (choice, has_hung_disks) = (self.choice, true);
+        RemoveWrong { choice, has_hung_disks }.inject(injector).await;
     }
 }

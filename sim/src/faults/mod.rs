@@ -23,6 +23,7 @@ mod foreign_node;
 mod join;
 mod leave;
 mod links;
+mod long_tail;
 mod lossy_network;
 mod no_descriptors;
 mod pause;
@@ -102,4 +103,6 @@ faults! {
     "no_descriptors" NoDescriptors in no_descriptors: Common,
     "drain" Drain in drain: OfMembers(4),
     "backup" Backup in backup: Common,
+    "long_tail" LongTail in long_tail: Once,
+    "remove_beside_hung" RemoveBesideHung in leave: Once,
 }

@@ -1,0 +1,83 @@
+//! A leader that is cut off appends many entries, and then needs a snapshot that is shorter than its log.
+//!
+//! Clients rarely cause this: each has one request in progress, and a leader keeps its log for a silent follower.
+
+use std::time::Duration;
+
+use kapu::lock::{Command, HoldId, Request};
+use kapu::service::LockHandle;
+use kapu::types::{Owner, Resource};
+use rand::RngExt;
+use serde::{Deserialize, Serialize};
+
+use super::Inject;
+use super::deposed_leader::{ELECTION_MAX, leader};
+use super::schedule::Random;
+use crate::cluster::{Cluster, wait_until};
+use crate::nemesis::Injector;
+use crate::world::true_sleep;
+
+/// The entries of the old leader. It appends them before it notices that it has no majority.
+const OLD_ENTRIES: u32 = 150;
+/// The entries of the new leader: enough that its followers compact their logs.
+const NEW_ENTRIES: u32 = 30;
+/// The time between two commands. Without it, they would share an entry.
+const PACE: Duration = Duration::from_millis(1);
+
+/// The leader of `partition` is cut off from its peers. Before it returns, its successor hands over to a follower,
+/// which has not kept the log for it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LongTail {
+    partition: u32,
+}
+
+impl LongTail {
+    pub fn draw(random: &mut Random<'_>) -> Self {
+        Self {
+            partition: random.rng.random_range(0..random.options.partitions),
+        }
+    }
+
+    /// Lets `node` append entries that change nothing.
+    async fn append(&self, cluster: &Cluster, node: u64, entries: u32) {
+        let Some(handle) = cluster.handle(node) else { return };
+        let mut names = (0..).map(|number| Resource::new(&format!("unused/{number}")).expect("it is short"));
+        let resource = names.find(|name| name.partition(handle.partitions()).0 == self.partition);
+        let unlock = Request::Command(Command::Unlock {
+            resource: resource.expect("each partition has names"),
+            owner: Owner::new(b"nobody").expect("it is short"),
+            hold: HoldId::Any,
+        });
+        let handle = LockHandle::new(handle);
+        for _ in 0..entries {
+            handle.submit(unlock.clone(), ELECTION_MAX, Box::new(drop));
+            true_sleep(PACE).await;
+        }
+    }
+}
+
+impl Inject for LongTail {
+    fn partition(&self) -> Option<u32> {
+        Some(self.partition)
+    }
+
+    async fn inject(&self, injector: &Injector) {
+        let cluster = &injector.cluster;
+        let _alone = injector.leader_lock.lock().await;
+        let Some((old, term)) = leader(cluster, self.partition) else {
+            return cluster.skip_fault();
+        };
+        let (links, ways) = (cluster.links(), injector.ways(|from, to| from == old || to == old));
+        ways.iter().for_each(|(from, to)| links.cut(*from, *to));
+        self.append(cluster, old, OLD_ENTRIES).await;
+        let successor = || leader(cluster, self.partition).filter(|(_, later)| *later > term);
+        wait_until(ELECTION_MAX, || successor().is_some()).await;
+        if let Some((new, _)) = successor() {
+            self.append(cluster, new, NEW_ENTRIES).await;
+            // The followers save their rows, and compact their logs.
+            true_sleep(cluster.detection_time()).await;
+            cluster.transfer(self.partition).await;
+        }
+        ways.iter().for_each(|(from, to)| links.restore(*from, *to));
+    }
+}
