@@ -143,9 +143,12 @@ impl Forwarder {
         // A node without a cluster could not check the cluster of the request.
         let cluster = self.node().cluster().filter(|_| partition.0 < partitions);
         let cluster = cluster.ok_or_else(|| self.no_leader(partition))?;
-        let (mut hint, mut pause) = (None, PAUSE_MIN);
+        let (mut hint, mut pause, mut asked_in) = (None, PAUSE_MIN, Term(0));
         loop {
-            if let Some((leader, term)) = self.route(partition, hint.take()) {
+            let (known, term) = (self.node().leader(partition), self.node().term(partition));
+            let route = route((known, term), hint.take(), asked_in);
+            asked_in = term;
+            if let Some((leader, term)) = route {
                 let options = CallOptions { term, ..cluster.into() };
                 match self.attempt(leader, options, request, self.left(deadline)).await {
                     Err(RequestError::NotLeader(refusal)) => hint = refusal.leader.map(|leader| leader.node),
@@ -158,18 +161,6 @@ impl Forwarder {
             }
             self.0.clock.sleep(pause).await;
             pause = (2 * pause).min(PAUSE_MAX);
-        }
-    }
-
-    /// The leader for the next attempt, and its term.
-    ///
-    /// A hint has no term, so this assumes one election. If that is too low, the leader refuses the attempt. One too
-    /// high does no harm, because a node needs two more terms to lead again after another node.
-    fn route(&self, partition: PartitionId, hint: Option<NodeId>) -> Option<(NodeId, Term)> {
-        let (known, term) = (self.node().leader(partition), self.node().term(partition));
-        match hint {
-            Some(leader) if hint != known => Some((leader, Term(term.0 + 1))),
-            _ => Some((known?, term)),
         }
     }
 
@@ -264,6 +255,18 @@ impl Forwarder {
     }
 }
 
+/// The leader for the next attempt, and its term. This node knows `known` and `term`, and has got `hint` for an attempt
+/// that it made in the term `asked_in`. If it has learned of a later term since then, the hint may be outdated.
+///
+/// A hint has no term, so this guesses the next one. If the guess is too low, the leader refuses the attempt. If it is
+/// 1 too high, a delayed attempt is still refused: a node that leads again after another one is at least 2 terms later.
+fn route((known, term): (Option<NodeId>, Term), hint: Option<NodeId>, asked_in: Term) -> Option<(NodeId, Term)> {
+    match hint {
+        Some(leader) if hint != known && term == asked_in => Some((leader, term.next())),
+        _ => Some((known?, term)),
+    }
+}
+
 /// Takes a request out of its line if the client has cancelled it, or has disconnected.
 struct LeaveOnDrop<'a> {
     forwarder: &'a Forwarder,
@@ -283,5 +286,20 @@ impl Drop for LeaveOnDrop<'_> {
             let leave = async move { drop(forwarder.request(Request::Command(leave), left).await) };
             self.forwarder.0.spawn.spawn("leave a line", Box::pin(leave));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With an outdated hint, an attempt named the term in which that node would lead again.
+    #[test]
+    fn a_hint_counts_only_until_this_node_learns_of_a_later_term() {
+        let (known, hinted) = (NodeId(1), NodeId(2));
+        let after = |term| route((Some(known), Term(term)), Some(hinted), Term(4));
+        assert_eq!(after(4), Some((hinted, Term(5))));
+        assert_eq!(after(6), Some((known, Term(6))));
+        assert_eq!(route((None, Term(6)), Some(hinted), Term(4)), None);
     }
 }
