@@ -30,6 +30,14 @@ impl LogEngine {
         }
     }
 
+    /// Whether the engine may drop damaged blobs at its end without an error. See [`super::receipt`].
+    pub(super) const fn needs_receipt(self) -> bool {
+        match self {
+            Self::Ring => false,
+            Self::Redb | Self::Sqlite => true,
+        }
+    }
+
     /// Opens the blobs from `first` on, and checks that none is missing.
     pub(super) fn open(
         self,

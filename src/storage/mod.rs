@@ -343,6 +343,9 @@ pub enum StorageError {
     },
 }
 
+/// The advice for a file that may be missing or old.
+const PUT_BACK: &str = "If a file of the data directory was moved or replaced, first try to put it back";
+
 impl StorageError {
     fn corrupt(file: &str, reason: String) -> Self {
         let file = file.to_owned();

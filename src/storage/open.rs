@@ -92,13 +92,13 @@ pub struct Options {
 ///
 /// A *copy* is a directory that was copied while its node ran, or after the node had crashed.
 ///
-/// | | a stored refusal of the peers | a copy | an unfinished recovery |
-/// |---|---|---|---|
-/// | `Run` | error | error | error |
-/// | `RunOnCopy` | error | becomes the original | error |
-/// | `RunDespiteRefusal` | is deleted | becomes the original | error |
-/// | `Inspect` | stays | stays a copy | allowed |
-/// | `Recover` | is deleted | becomes the original | allowed |
+/// | | a stored refusal of the peers | a copy | an unfinished recovery | fewer commits than the receipt |
+/// |---|---|---|---|---|
+/// | `Run` | error | error | error | error |
+/// | `RunOnCopy` | error | becomes the original | error | error |
+/// | `RunDespiteRefusal` | is deleted | becomes the original | error | error |
+/// | `Inspect` | stays | stays a copy | allowed | warning |
+/// | `Recover` | is deleted | becomes the original | allowed | warning |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// A node starts.
@@ -267,14 +267,14 @@ pub fn open_with(
     let log = NamedDatabase::open(&*env.disk, LOG_FILE, options.log_cache_bytes)?;
     begin_new(env, &log)?;
     let (stored, blobs) = open_log(env, &log, identity, &options)?;
-    let receipt = Receipt::open(&*env.disk, stored.engine, stored.storage_id)?;
-    check_receipt(&*blobs, receipt.as_ref(), options.purpose)?;
     let state = NamedDatabase::open(&*env.disk, STATE_FILE, options.state_cache_bytes)?;
     open_state(&log, &state, identity, &stored)?;
     if !stored.has_state {
         remember_state(&log)?;
     }
-    let (log, scanned) = LogFile::load(log, blobs, receipt, identity.logs())?;
+    let has_receipt = stored.engine.needs_receipt() && options.purpose != Purpose::Inspect;
+    let receipt = has_receipt.then(|| Receipt::open(&*env.disk, stored.storage_id));
+    let (log, scanned) = LogFile::load(log, blobs, receipt.transpose()?, identity.logs())?;
     if options.checks_marks {
         check_marks(&log, &state)?;
     }
@@ -378,6 +378,9 @@ fn open_log(
         if last_run.is_copy(blobs_created)? {
             check_copy(env, options.purpose)?;
         }
+        if last_run.has_receipt()? {
+            check_receipt(&*blobs, &Receipt::open(&*env.disk, storage_id)?, options.purpose)?;
+        }
         let stored = Stored {
             storage_id,
             origin: meta.origin()?,
@@ -402,7 +405,7 @@ fn count_start(
 ) -> Result<(Incarnation, Vec<PastLife>), StorageError> {
     let (database, last_blob) = (log.database(), log.blobs().seqs().end - 1);
     let transaction = database.begin_write()?;
-    LastRun::open(database, &transaction)?.start(blobs_created, last_blob)?;
+    LastRun::open(database, &transaction)?.start(blobs_created, last_blob, log.has_receipt())?;
     let (incarnation, earlier) = {
         let mut meta = Meta::open(database, &transaction)?;
         (

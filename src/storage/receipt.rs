@@ -7,9 +7,8 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::StorageError;
 use super::named_file::NamedFile;
-use crate::config::LogEngine;
+use super::{PUT_BACK, StorageError};
 use crate::env::Disk;
 use crate::types::StorageId;
 
@@ -27,28 +26,27 @@ pub struct Receipt {
 }
 
 impl Receipt {
-    /// Opens or creates the file; `None` if the engine needs none.
+    /// Opens or creates the file.
     ///
     /// # Errors
     /// [`StorageError`], as for all methods.
-    pub fn open(disk: &dyn Disk, engine: LogEngine, storage_id: StorageId) -> Result<Option<Self>, StorageError> {
-        if engine == LogEngine::Ring {
-            return Ok(None);
-        }
+    pub fn open(disk: &dyn Disk, storage_id: StorageId) -> Result<Self, StorageError> {
         let file = NamedFile::open(disk, RECEIPT_FILE)?;
-        Ok(Some(Self { file, storage_id }))
+        Ok(Self { file, storage_id })
     }
 
-    /// The number of a commit that was durable. Zero if the file is new, damaged, or from another data directory: that
-    /// alone loses no commit.
+    /// The number of a commit that was durable. Call this only if a receipt was written.
     pub fn read(&self) -> Result<u64, StorageError> {
         let mut found = Content::default();
-        if self.file.len()? < size_of::<Content>() as u64 {
-            return Ok(0);
+        if self.file.len()? >= size_of::<Content>() as u64 {
+            self.file.read(0, found.as_flattened_mut())?;
         }
-        self.file.read(0, found.as_flattened_mut())?;
         let seq = u64::from_le_bytes(found[0]);
-        Ok(if found == self.encode(seq) { seq } else { 0 })
+        let reason = "it is missing or damaged, so the last commits before the crash cannot be checked";
+        match found == self.encode(seq) {
+            true => Ok(seq),
+            false => Err(self.file.corrupt(format!("{reason}. {PUT_BACK}"))),
+        }
     }
 
     /// Records that the commit `seq` is the last durable one.

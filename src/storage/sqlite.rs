@@ -1,8 +1,9 @@
 //! The log engine `sqlite`: the recent group commits are rows of an `SQLite` database, as users of Kommander know it.
 //!
-//! Each blob is one transaction in the write-ahead log of `SQLite`, with one sync. `SQLite` copies that log to its main
-//! file between two writes and not during one. A failed sync is final: nothing is written after it, not even when the
-//! file is closed. `SQLite` opens its files itself, so this engine needs a directory in the file system.
+//! Each blob is one transaction in the write-ahead log of `SQLite`, with one sync; the receipt adds a second one.
+//! `SQLite` copies that log to its main file between two writes and not during one. A failed sync is final: nothing is
+//! written after it, not even when the file is closed. `SQLite` opens its files itself, so this engine needs a
+//! directory in the file system.
 
 use std::ops::Range;
 use std::path::Path;

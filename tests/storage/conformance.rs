@@ -109,6 +109,7 @@ fn a_lost_file_of_recent_commits_is_refused() {
     }
 }
 
+/// `kapu recover` also compares the rows with the log, and refuses if they contain the lost commit.
 #[test]
 fn a_recovery_accepts_that_the_last_commit_is_lost() {
     for (engine, name) in [(LogEngine::Redb, "blobs.redb"), (LogEngine::Sqlite, "blobs.sqlite-wal")] {
@@ -123,12 +124,19 @@ fn a_recovery_accepts_that_the_last_commit_is_lost() {
     }
 }
 
-/// Earlier versions have no such file, and its last write may be interrupted.
+/// Symptom: without its receipt, a node accepted a damaged log, and repeated a token.
 #[test]
-fn a_missing_or_damaged_receipt_loses_nothing() {
-    let cases: [Damage; 3] = [Vec::clear, |bytes| bytes.truncate(9), |bytes| bytes[1] ^= 1];
+fn the_receipt_is_needed_after_a_crash_and_can_be_put_back() {
+    let cases: [Damage; 3] = [Vec::clear, |bytes| bytes.truncate(9), |bytes| bytes[0] ^= 1];
     for damage in cases {
-        let mut files = Files::crashed(LogEngine::Redb);
+        let (mut files, mut intact) = (Files::crashed(LogEngine::Redb), Vec::new());
+        files.change("blobs.last", |bytes| intact.clone_from(bytes));
+        files.change("blobs.last", damage);
+        let error = files.try_open(Purpose::Run).err().expect("it is refused");
+        assert!(error.to_string().contains("blobs.last is corrupt"), "{error}");
+        files.change("blobs.last", |bytes| *bytes = intact);
+        assert_eq!(files.open().last_commit.get(), 5);
+        // After a clean stop, as in a directory of an earlier version.
         files.change("blobs.last", damage);
         assert_eq!(files.open().last_commit.get(), 5);
     }

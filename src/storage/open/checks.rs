@@ -10,10 +10,8 @@ use crate::storage::redb::database::NamedDatabase;
 use crate::storage::redb::log_file::{LogFile, lost_log};
 use crate::storage::redb::meta::Meta;
 use crate::storage::redb::{LOG_FILE, STATE_FILE, state_file};
-use crate::storage::{Loaded, StorageError};
+use crate::storage::{Loaded, PUT_BACK, StorageError};
 use crate::types::PartitionId;
-
-const PUT_BACK: &str = "If a file of the data directory was moved or replaced, first try to put it back";
 
 /// Checks that a new log does not replace one that was lost. Its file is always created before those of the engines.
 pub(super) fn check_no_engine(env: &Env, meta: &Meta<'_>) -> Result<(), StorageError> {
@@ -54,15 +52,16 @@ pub(super) fn check_commits(blobs: &dyn Blobs, file: &str, recorded: u64) -> Res
     Ok(())
 }
 
-/// Checks that the engine has not dropped a commit that was durable. A recovery needs no complete log.
-pub(super) fn check_receipt(
-    blobs: &dyn Blobs,
-    receipt: Option<&Receipt>,
-    purpose: Purpose,
-) -> Result<(), StorageError> {
-    match (receipt, purpose) {
-        (None, _) | (_, Purpose::Inspect | Purpose::Recover) => Ok(()),
-        (Some(receipt), _) => check_commits(blobs, RECEIPT_FILE, receipt.read()?),
+/// Checks that the engine has not dropped a commit that was durable. A recovery only warns: it expects that the last
+/// entries are missing, and skips their tokens.
+pub(super) fn check_receipt(blobs: &dyn Blobs, receipt: &Receipt, purpose: Purpose) -> Result<(), StorageError> {
+    let checked = receipt.read().and_then(|last| check_commits(blobs, RECEIPT_FILE, last));
+    match (checked, purpose) {
+        (Err(StorageError::Corrupt { file, reason }), Purpose::Inspect | Purpose::Recover) => {
+            tracing::warn!("this data directory may lack acknowledged locks; {file}: {reason}");
+            Ok(())
+        }
+        (checked, _) => checked,
     }
 }
 

@@ -119,6 +119,12 @@ impl LogFile {
         self.write_receipt(seq)
     }
 
+    /// Whether each blob is followed by a receipt.
+    #[must_use]
+    pub const fn has_receipt(&self) -> bool {
+        self.receipt.is_some()
+    }
+
     fn write_receipt(&self, seq: u64) -> Result<(), StorageError> {
         self.receipt.as_ref().map_or(Ok(()), |receipt| receipt.write(seq))
     }
