@@ -357,7 +357,7 @@ impl Observer {
     pub async fn next(&mut self) -> Result<Option<Holder>, ClientError> {
         loop {
             if self.has_news {
-                let holder = self.watch.client.present_holder(self.resource.as_str()).await?;
+                let holder = self.watch.client.active_holder(self.resource.as_str()).await?;
                 self.has_news = false;
                 let token = holder.as_ref().map(|holder| holder.fencing_token);
                 if self.last.replace(token) != Some(token) {

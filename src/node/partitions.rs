@@ -83,7 +83,7 @@ impl ActorStart<'_> {
         let mut restore = |key: &[u8], value: &[u8]| machine.restore(key, value).map_err(|error| error.to_string());
         let loaded = self.shared.state.load(partition, &mut restore)?;
         let storage::Recovered { hard_state, log } = self.shared.log.recover(partition)?;
-        // The own storage has made this check before it counted the start. A custom one has not.
+        // `storage::open` has already checked this, but a custom storage has not.
         let (log, mark) = (storage::fit_log(partition, (log, "the log"), &loaded)?, loaded.mark);
         let config = raft::Config {
             id: self.config.node_id,

@@ -162,11 +162,11 @@ impl Inject for RemoveWrong {
 /// [`RemoveWrong`] with hung disks. It needs several seconds without other changes of the members, so it also happens
 /// in runs that have none.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RemoveBesideHung {
+pub struct RemoveWithHungDisks {
     choice: u64,
 }
 
-impl RemoveBesideHung {
+impl RemoveWithHungDisks {
     pub fn draw(random: &mut Random<'_>) -> Self {
         Self {
             choice: random.rng.random(),
@@ -174,7 +174,7 @@ impl RemoveBesideHung {
     }
 }
 
-impl Inject for RemoveBesideHung {
+impl Inject for RemoveWithHungDisks {
     async fn inject(&self, injector: &Injector) {
         let (choice, has_hung_disks) = (self.choice, true);
         RemoveWrong { choice, has_hung_disks }.inject(injector).await;

@@ -104,5 +104,5 @@ faults! {
     "drain" Drain in drain: OfMembers(4),
     "backup" Backup in backup: Common,
     "long_tail" LongTail in long_tail: Once,
-    "remove_beside_hung" RemoveBesideHung in leave: Once,
+    "remove_with_hung_disks" RemoveWithHungDisks in leave: Once,
 }

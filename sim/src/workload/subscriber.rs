@@ -20,13 +20,13 @@ use super::client::Actor;
 
 /// The number of the first subscriber. Normal clients are counted from zero, and there are fewer.
 const FIRST: u64 = 3_000;
-/// One of so many events is followed by a restart,
+/// One in `RESTART_ODDS` events is followed by a restart.
 const RESTART_ODDS: u32 = 40;
-/// and one of so many restarts takes longer than the nodes keep events without a watcher.
+/// One in `PAUSE_ODDS` restarts takes longer than the nodes keep events without a watcher.
 const PAUSE_ODDS: u32 = 15;
 const PAUSE: Duration = Duration::from_secs(2);
-/// One of so many restarts continues at the position that the last such restart has left.
-const RETURN_ODDS: u32 = 6;
+/// One in `REWIND_ODDS` restarts continues at the position that was saved at the previous rewind.
+const REWIND_ODDS: u32 = 6;
 
 /// What a subscriber knows about a partition.
 #[derive(Clone, Default)]
@@ -115,7 +115,7 @@ async fn follow(actor: &mut Actor, mut watch: Watch) {
         }
         if actor.rng.random_range(0..RESTART_ODDS) == 0 {
             let mut position = watch.position().to_string().parse().expect("it was just written");
-            if actor.rng.random_range(0..RETURN_ODDS) == 0 {
+            if actor.rng.random_range(0..REWIND_ODDS) == 0 {
                 (position, known) = std::mem::replace(&mut earlier, (position, known));
             }
             if actor.rng.random_range(0..PAUSE_ODDS) == 0 {

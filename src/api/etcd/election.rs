@@ -67,7 +67,7 @@ impl pb::election_server::Election for EtcdApi {
     async fn leader(&self, request: Request<pb::LeaderRequest>) -> Reply<pb::LeaderResponse> {
         let etcd = Etcd::of(&request);
         let resource = decode_name(&request.get_ref().name)?;
-        let holder = etcd.proxy.client().present_holder(resource.as_str()).await;
+        let holder = etcd.proxy.client().active_holder(resource.as_str()).await;
         let holder = holder.map_err(status_of)?;
         let holder = holder.ok_or_else(|| Status::unknown("election: no leader"))?;
         Ok(Response::new(etcd.leader_response(resource, holder.into())))

@@ -75,7 +75,7 @@ impl Client {
     }
 
     /// As [`Client::holder`], but a holder that has lost the lock does not count.
-    pub(crate) async fn present_holder(&self, name: &str) -> Result<Option<Holder>, ClientError> {
+    pub(crate) async fn active_holder(&self, name: &str) -> Result<Option<Holder>, ClientError> {
         Ok(self.holder(name).await?.filter(|holder| !holder.is_lost))
     }
 

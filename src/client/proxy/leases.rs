@@ -152,9 +152,7 @@ impl Proxy {
     /// The lease as its home session describes it.
     async fn lease(&self, id: LeaseId) -> Result<Option<LeaseStatus>, ClientError> {
         let partition = self.home(id);
-        // A recovery ends all sessions, but keeps them closed. A revocation must not free such an id: the lost links
-        // would stay, and end the next lease with that id.
-        let holder = self.client.present_holder(self.session(id, partition).as_str()).await?;
+        let holder = self.client.active_holder(self.session(id, partition).as_str()).await?;
         Ok(holder.and_then(|holder| {
             let (ttl_ms, is_closing) = match Home::decode(&holder.info)? {
                 Home::Open { ttl_ms } => (ttl_ms, false),
@@ -204,6 +202,8 @@ impl Proxy {
 
     /// Ends a lease with all its locks. Returns false if it does not exist.
     pub async fn revoke(&self, id: LeaseId) -> Result<bool, ClientError> {
+        // After a recovery, the lease counts as missing, and its id stays in use. If this freed the id, the old links
+        // would end the next lease with that id.
         let Some(lease) = self.lease(id).await? else {
             return Ok(false);
         };

@@ -86,11 +86,11 @@ impl Holders {
     /// Starts the watch, and returns a holder that is not newer than its events.
     async fn start(&mut self) -> Result<Option<Observed>, ClientError> {
         let (client, name) = (&self.proxy.client, self.resource.as_str());
-        let mut before = present_holder(client, name).await?;
+        let mut before = observed_holder(client, name).await?;
         loop {
             let (began, only) = (client.now(), Some(self.resource.clone()));
             let mut watch = client.watch_partitions(name, self.proxy.partitions, only).await?;
-            let mut holder = present_holder(client, name).await?;
+            let mut holder = observed_holder(client, name).await?;
             if holder != before {
                 // If the change came after the start of the watch, its event needs only one more round trip.
                 tokio::select! {
@@ -121,6 +121,6 @@ async fn next_holder(watch: &mut Watch, resource: &Resource) -> Result<Observed,
     }
 }
 
-async fn present_holder(client: &Client, name: &str) -> Result<Option<Observed>, ClientError> {
-    Ok(client.present_holder(name).await?.map(Observed::from))
+async fn observed_holder(client: &Client, name: &str) -> Result<Option<Observed>, ClientError> {
+    Ok(client.active_holder(name).await?.map(Observed::from))
 }

@@ -20,8 +20,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 const PLACE_MS_MIN: u64 = 1_500;
 /// The maximum time for which the command that gives up a place is repeated.
 const GIVE_UP_MAX: Duration = Duration::from_mins(10);
-/// After this time, a lost request cannot take effect any more. The leader closes a silent connection, and a request
-/// that has arrived before expires. The rest is a margin for a busy node.
+/// After this time, a lost request cannot take effect any more. The leader closes a silent connection after two
+/// ping intervals. A request that arrived earlier expires after [`ATTEMPT_MAX`]. The rest is a margin for a busy node.
 const LATE_MAX: Duration = Duration::from_secs(15);
 const _: () = assert!(2 * limits::PEER_PING_INTERVAL.as_secs() + ATTEMPT_MAX.as_secs() < LATE_MAX.as_secs());
 
