@@ -378,7 +378,7 @@ fn open_log(
         if last_run.is_copy(blobs_created)? {
             check_copy(env, options.purpose)?;
         }
-        if last_run.has_receipt()? {
+        if last_run.has_receipt(starts)? {
             check_receipt(&*blobs, &Receipt::open(&*env.disk, storage_id)?, options.purpose)?;
         }
         let stored = Stored {
@@ -405,7 +405,7 @@ fn count_start(
 ) -> Result<(Incarnation, Vec<PastLife>), StorageError> {
     let (database, last_blob) = (log.database(), log.blobs().seqs().end - 1);
     let transaction = database.begin_write()?;
-    LastRun::open(database, &transaction)?.start(blobs_created, last_blob, log.has_receipt())?;
+    LastRun::open(database, &transaction)?.start(blobs_created, last_blob)?;
     let (incarnation, earlier) = {
         let mut meta = Meta::open(database, &transaction)?;
         (
@@ -416,6 +416,9 @@ fn count_start(
     let starts = incarnation.starts();
     if earlier.iter().any(|life| life.incarnation.starts() >= starts) {
         return Err(database.corrupt(format!("start {starts} of the node does not follow its earlier starts")));
+    }
+    if log.has_receipt() {
+        LastRun::open(database, &transaction)?.expect_receipt(starts)?;
     }
     log.start(starts)?;
     database.commit(transaction)?;

@@ -124,6 +124,18 @@ fn a_recovery_accepts_that_the_last_commit_is_lost() {
     }
 }
 
+/// Symptom: after a crash of a version without receipts, a node dropped the end of this file, and repeated tokens.
+#[test]
+fn damage_in_the_middle_of_the_log_of_sqlite_is_found_without_the_receipt() {
+    let mut files = Files::crashed(LogEngine::Sqlite);
+    files.change("blobs.sqlite-wal", |bytes| {
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+    });
+    let error = files.try_open(Purpose::Run).err().expect("it is refused");
+    assert!(error.to_string().contains("damaged after frame"), "{error}");
+}
+
 /// Symptom: without its receipt, a node accepted a damaged log, and repeated a token.
 #[test]
 fn the_receipt_is_needed_after_a_crash_and_can_be_put_back() {
@@ -133,7 +145,8 @@ fn the_receipt_is_needed_after_a_crash_and_can_be_put_back() {
         files.change("blobs.last", |bytes| intact.clone_from(bytes));
         files.change("blobs.last", damage);
         let error = files.try_open(Purpose::Run).err().expect("it is refused");
-        assert!(error.to_string().contains("blobs.last is corrupt"), "{error}");
+        let says = |words| error.to_string().contains(words);
+        assert!(says("blobs.last is corrupt") && says("try `kapu recover`"), "{error}");
         files.change("blobs.last", |bytes| *bytes = intact);
         assert_eq!(files.open().last_commit.get(), 5);
         // After a clean stop, as in a directory of an earlier version.

@@ -61,6 +61,11 @@ pub(super) fn check_receipt(blobs: &dyn Blobs, receipt: &Receipt, purpose: Purpo
             tracing::warn!("this data directory may lack acknowledged locks; {file}: {reason}");
             Ok(())
         }
+        (Err(StorageError::Corrupt { file, reason }), _) => {
+            let advice =
+                "Before you empty the directory of the only node, try `kapu recover`: it keeps the locks that are left";
+            Err(StorageError::corrupt(&file, format!("{reason}. {advice}")))
+        }
         (checked, _) => checked,
     }
 }

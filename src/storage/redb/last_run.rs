@@ -17,8 +17,8 @@ const FILE_CREATED: &str = "file_created";
 const LAST_BLOB_OF_COPY: &str = "last_blob_of_copy";
 /// Exists from a start until a clean stop.
 const IS_RUNNING: &str = "is_running";
-/// Exists from a start that has written a receipt until a clean stop.
-const HAS_RECEIPT: &str = "has_receipt";
+/// The number of a start that writes receipts, until its clean stop. Earlier versions start without changing it.
+const RECEIPT_OF: &str = "receipt_of";
 /// Only earlier versions store this, when they refuse a copy. They also store its time of creation.
 const IS_COPY: &str = "is_copy";
 
@@ -46,13 +46,18 @@ impl<'t> LastRun<'t> {
         Ok((self.is_other_file(created)? && self.get(IS_RUNNING)?.is_some()) || self.get(IS_COPY)?.is_some())
     }
 
-    /// Whether the last run wrote receipts, and did not stop cleanly. Then only the receipt knows its last blob.
-    pub fn has_receipt(&self) -> Result<bool, StorageError> {
-        Ok(self.get(HAS_RECEIPT)?.is_some())
+    /// Whether the run `start` wrote receipts, and did not stop cleanly. Then only the receipt knows its last blob.
+    pub fn has_receipt(&self, start: u64) -> Result<bool, StorageError> {
+        Ok(self.get(RECEIPT_OF)? == Some(start))
+    }
+
+    /// Records that the run `start` writes receipts.
+    pub fn expect_receipt(&mut self, start: u64) -> Result<(), StorageError> {
+        self.set(RECEIPT_OF, Some(start))
     }
 
     /// Records a start. From now on, a copy counts as the original.
-    pub fn start(&mut self, created: Option<u64>, last_blob: u64, has_receipt: bool) -> Result<(), StorageError> {
+    pub fn start(&mut self, created: Option<u64>, last_blob: u64) -> Result<(), StorageError> {
         if self.is_other_file(created)? && self.get(IS_RUNNING)?.is_none() {
             self.set(LAST_BLOB_OF_COPY, Some(last_blob))?;
         }
@@ -65,14 +70,13 @@ impl<'t> LastRun<'t> {
         }
         self.set(IS_COPY, None)?;
         self.set(IS_RUNNING, Some(1))?;
-        self.set(HAS_RECEIPT, has_receipt.then_some(1))?;
         self.set(FILE_CREATED, created)
     }
 
     /// Records a clean stop. From now on, a copy of the directory is complete.
     pub fn stop(&mut self, last_blob: u64) -> Result<(), StorageError> {
         self.set(LAST_BLOB, Some(last_blob))?;
-        self.set(HAS_RECEIPT, None)?;
+        self.set(RECEIPT_OF, None)?;
         self.set(IS_RUNNING, None)
     }
 
