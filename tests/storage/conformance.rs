@@ -86,25 +86,36 @@ fn flip_last_entry(bytes: &mut [u8]) {
 #[test]
 fn a_lost_file_of_recent_commits_is_refused() {
     let wal = "blobs.sqlite-wal";
-    let cases: [(_, _, Damage); 9] = [
+    let flip_quarter = |bytes: &mut Vec<u8>| {
+        let quarter = bytes.len() / 4;
+        bytes[quarter] ^= 1;
+    };
+    let found_by_engine: [(_, _, Damage); 7] = [
         (LogEngine::Ring, "log.blobs", Vec::clear),
         (LogEngine::Ring, "log.blobs", |bytes| flip_last_entry(bytes)),
         (LogEngine::Redb, "blobs.redb", Vec::clear),
-        (LogEngine::Redb, "blobs.redb", |bytes| flip_last_entry(bytes)),
         (LogEngine::Sqlite, wal, Vec::clear),
-        (LogEngine::Sqlite, wal, |bytes| flip_last_entry(bytes)),
-        (LogEngine::Sqlite, wal, |bytes| bytes.truncate(bytes.len() / 2)),
+        (LogEngine::Sqlite, wal, flip_quarter),
         // The header, and the first frame.
         (LogEngine::Sqlite, wal, |bytes| bytes[16] ^= 1),
         (LogEngine::Sqlite, wal, |bytes| bytes[100] ^= 1),
     ];
-    for (case, (engine, name, damage)) in cases.into_iter().enumerate() {
+    let found_by_receipt: [(_, _, Damage); 3] = [
+        (LogEngine::Redb, "blobs.redb", |bytes| flip_last_entry(bytes)),
+        (LogEngine::Sqlite, wal, |bytes| flip_last_entry(bytes)),
+        (LogEngine::Sqlite, wal, |bytes| bytes.truncate(bytes.len() / 2)),
+    ];
+    for (case, (engine, name, damage)) in found_by_engine.into_iter().chain(found_by_receipt).enumerate() {
+        let needs_receipt = case >= found_by_engine.len();
         let mut files = Files::crashed(engine);
         files.change(name, damage);
         // The first attempt must not hide the damage from the second one.
         for _ in 0..2 {
             let error = files.try_open(Purpose::Run).err();
-            assert!(matches!(error, Some(StorageError::Corrupt { .. })), "{case}: {error:?}");
+            let Some(StorageError::Corrupt { reason, .. }) = &error else {
+                panic!("{case}: {error:?}");
+            };
+            assert_eq!(reason.contains("has recorded"), needs_receipt, "{case}: {reason}");
         }
     }
 }
