@@ -163,8 +163,9 @@ impl Cluster {
 
     /// Waits until a node leads and accepts commands.
     pub async fn leader(&self) -> u64 {
-        let mut leader = *self.nodes.keys().next().unwrap();
+        let (mut leader, deadline) = (*self.nodes.keys().next().unwrap(), Deadline::new());
         loop {
+            deadline.check("no node knows that it leads");
             let NodeId(now) = self.handle(leader).wait_for_leader(P).await.unwrap();
             if now == leader {
                 return leader;
@@ -182,20 +183,21 @@ impl Cluster {
 
     /// Replicates a command through the current leader.
     pub async fn replicate(&self, command: &str) -> String {
-        loop {
-            let leader = self.handle(self.leader().await);
-            match leader.replicate(P, text(command)).await {
-                Err(PartitionError::NotLeader(_)) => {}
-                result => return result.unwrap(),
-            }
-        }
+        self.at_leader(async |leader| leader.replicate(P, text(command)).await)
+            .await
     }
 
     /// All commands, according to the leader.
     pub async fn journal(&self) -> String {
+        self.at_leader(async |leader| leader.query(P, Bytes::new()).await).await
+    }
+
+    /// Repeats a request until it reaches the leader.
+    async fn at_leader(&self, request: impl AsyncFn(NodeHandle) -> Result<String, PartitionError>) -> String {
+        let deadline = Deadline::new();
         loop {
-            let leader = self.handle(self.leader().await);
-            match leader.query(P, Bytes::new()).await {
+            deadline.check("the leader still changes");
+            match request(self.handle(self.leader().await)).await {
                 Err(PartitionError::NotLeader(_)) => {}
                 result => return result.unwrap(),
             }
@@ -221,11 +223,24 @@ pub fn status(handle: &NodeHandle) -> PartitionStatus {
     handle.status().partitions.remove(0)
 }
 
+/// Ends a loop that would otherwise never end.
+struct Deadline(Duration);
+
+impl Deadline {
+    fn new() -> Self {
+        Self(SystemClock.now() + DEADLINE)
+    }
+
+    fn check(&self, failure: &str) {
+        assert!(SystemClock.now() < self.0, "{failure}");
+    }
+}
+
 /// Waits until the condition is true. Panics after [`DEADLINE`].
 pub async fn eventually(mut is_so: impl FnMut() -> bool) {
-    let start = SystemClock.now();
+    let deadline = Deadline::new();
     while !is_so() {
-        assert!(SystemClock.now() - start < DEADLINE, "the condition is still false");
+        deadline.check("the condition is still false");
         SystemClock.sleep(Duration::from_millis(1)).await;
     }
 }
