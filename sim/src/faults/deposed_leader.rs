@@ -102,11 +102,9 @@ impl DeposedLeader {
         }
     }
 
-    /// Cuts the leader off until another one has led for a while.
-    async fn cut_off(&self, injector: &Injector, (old, term): Leadership) {
+    /// Waits until another leader has led for a while. The old one is cut off.
+    async fn depose(&self, injector: &Injector, (old, term): Leadership) {
         let cluster = &injector.cluster;
-        let (links, ways) = (cluster.links(), self.links_to_cut(cluster, old));
-        ways.iter().for_each(|(from, to)| links.cut(*from, *to));
         let another = || leader(cluster, self.partition).is_some_and(|(_, later)| later > term);
         let sleep = self.suspended.then(|| injector.suspend(old));
         let election = async {
@@ -118,7 +116,6 @@ impl DeposedLeader {
             injector.wake(old, boot);
             true_sleep(ms(self.return_after_ms)).await;
         }
-        ways.iter().for_each(|(from, to)| links.restore(*from, *to));
         if self.stall_ms.is_some() {
             cluster.disk_state(old).set_faults(|faults| faults.is_stalled = false);
         }
@@ -173,7 +170,8 @@ impl Inject for DeposedLeader {
             return;
         };
         for_all_disks(cluster, |slow_by| slow_by + ms(self.slow_ms));
-        self.cut_off(injector, old).await;
+        let ways = self.links_to_cut(cluster, old.0);
+        injector.cut_during(ways, self.depose(injector, old)).await;
         let new = leader(cluster, self.partition).filter(|new| new.1 > old.1);
         self.fail_successor(injector, new).await;
         for_all_disks(cluster, |slow_by| slow_by.saturating_sub(ms(self.slow_ms)));

@@ -38,6 +38,19 @@ impl LongTail {
         }
     }
 
+    /// Lets the leader `old` of `term` and its successor append different entries.
+    async fn diverge(&self, cluster: &Cluster, old: u64, term: u64) {
+        self.append(cluster, old, OLD_ENTRIES).await;
+        let successor = || leader(cluster, self.partition).filter(|(_, later)| *later > term);
+        wait_until(ELECTION_MAX, || successor().is_some()).await;
+        if let Some((new, _)) = successor() {
+            self.append(cluster, new, NEW_ENTRIES).await;
+            // The followers save their rows, and compact their logs.
+            true_sleep(cluster.detection_time()).await;
+            cluster.transfer(self.partition).await;
+        }
+    }
+
     /// Lets `node` append entries that change nothing.
     async fn append(&self, cluster: &Cluster, node: u64, entries: u32) {
         let Some(handle) = cluster.handle(node) else { return };
@@ -67,17 +80,7 @@ impl Inject for LongTail {
         let Some((old, term)) = leader(cluster, self.partition) else {
             return cluster.skip_fault();
         };
-        let (links, ways) = (cluster.links(), injector.ways(|from, to| from == old || to == old));
-        ways.iter().for_each(|(from, to)| links.cut(*from, *to));
-        self.append(cluster, old, OLD_ENTRIES).await;
-        let successor = || leader(cluster, self.partition).filter(|(_, later)| *later > term);
-        wait_until(ELECTION_MAX, || successor().is_some()).await;
-        if let Some((new, _)) = successor() {
-            self.append(cluster, new, NEW_ENTRIES).await;
-            // The followers save their rows, and compact their logs.
-            true_sleep(cluster.detection_time()).await;
-            cluster.transfer(self.partition).await;
-        }
-        ways.iter().for_each(|(from, to)| links.restore(*from, *to));
+        let ways = injector.ways(|from, to| from == old || to == old);
+        injector.cut_during(ways, self.diverge(cluster, old, term)).await;
     }
 }

@@ -55,9 +55,14 @@ impl Injector {
 
     /// Cuts these links for a while.
     pub async fn cut(&self, ways: Vec<Way>, span: Duration) {
+        self.cut_during(ways, true_sleep(span)).await;
+    }
+
+    /// Cuts these links until `work` is done.
+    pub async fn cut_during(&self, ways: Vec<Way>, work: impl Future<Output = ()>) {
         let links = self.cluster.links();
         ways.iter().for_each(|(from, to)| links.cut(*from, *to));
-        true_sleep(span).await;
+        work.await;
         ways.iter().for_each(|(from, to)| links.restore(*from, *to));
     }
 
