@@ -290,7 +290,7 @@ impl Founding {
                 "Node {own} is running at {address}, so do not remove it. To add another node, use `kapu serve --join {client}` without --node-id and \
                  --peers"
             ),
-            None => replacement(Some((called_as.unwrap_or(own), client))),
+            None => replacement(called_as.unwrap_or(own), client),
         };
         Some(if self.founds_alone() {
             format!(

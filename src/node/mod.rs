@@ -221,7 +221,7 @@ pub enum NodeFailure {
     #[error(transparent)]
     TooOld(TooOld),
     /// The leader of a partition does not have the committed entries of this node.
-    #[error("partition {0}: {1}. {advice}", advice = storage::replacement(None))]
+    #[error("partition {0}: {1}. {advice}", advice = storage::after_damage())]
     Conflict(PartitionId, Conflict),
 }
 

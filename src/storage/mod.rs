@@ -93,26 +93,33 @@ pub enum Fact {
 /// facts are written before the store closes.
 pub type Remember = Arc<dyn Fn(Fact, Completion) + Send + Sync>;
 
-/// A text for users: how to replace a node whose disk cannot be used any more. `known` contains the id of the node and
-/// the client address of another member.
+/// A text for users: what to do with `node`, whose disk the cluster refuses. `address` is the client address of another
+/// member.
 #[must_use]
-pub fn replacement(known: Option<(NodeId, &str)>) -> String {
-    let (node, address) = known.map_or_else(
-        || ("ID".to_owned(), "ADDR"),
-        |(node, address)| (node.to_string(), address),
-    );
-    let meaning = match known {
-        Some(_) => "",
-        None => {
-            ". ID is the id of this node, and ADDR the client address of another one. If there is no other node, the locks of this cluster are lost: start \
-             it with an empty data directory and `--first-token N`, where N is greater than every token that was granted"
-        }
-    };
+pub fn replacement(node: NodeId, address: &str) -> String {
+    let steps = steps_to_replace(&node.to_string(), address);
+    format!("{WITHOUT_REPLICAS}, and do not follow these steps. Replace the node: {steps}")
+}
+
+/// A text for users: what to do with a damaged data directory. Each case has its own line.
+pub(crate) fn after_damage() -> String {
     format!(
-        "With --replication 1, see \"An only voter is refused\" in OPERATIONS.md, and do not follow these steps. \
-         Replace the node: start a new one with an empty data directory and another peer address, using `kapu serve --join {address} --data-dir DIR \
+        "What to do:\n\
+         - {WITHOUT_REPLICAS}.\n\
+         - In other clusters, replace the node: {}. ID is the id of this node, and ADDR the client address of another one.\n\
+         - If there is no other node, the locks of this cluster are lost: start it with an empty data directory and `--first-token N`, where N is \
+         greater than every token that was granted",
+        steps_to_replace("ID", "ADDR")
+    )
+}
+
+const WITHOUT_REPLICAS: &str = "With --replication 1, see \"An only voter is refused\" in OPERATIONS.md";
+
+fn steps_to_replace(node: &str, address: &str) -> String {
+    format!(
+        "start a new one with an empty data directory and another peer address, using `kapu serve --join {address} --data-dir DIR \
          --listen CLIENT_ADDR --peer-listen PEER_ADDR`, wait until `kapu node list --endpoints {address}` shows that it is up to date. If \
-         node {node} is not live there, remove it: `kapu node remove {node} --endpoints {address}`{meaning}"
+         node {node} is not live there, remove it: `kapu node remove {node} --endpoints {address}`"
     )
 }
 
@@ -294,7 +301,7 @@ pub enum StorageError {
         reason: String,
     },
     /// The content is damaged.
-    #[error("{file} is corrupt: {reason}. {}", replacement(None))]
+    #[error("{file} is corrupt: {reason}. {}", after_damage())]
     Corrupt {
         /// The file.
         file: String,
