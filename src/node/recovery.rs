@@ -238,7 +238,6 @@ fn open(env: &Env, home: &Home, purpose: Purpose, on_failure: FailureHandler) ->
         membership: Membership::default(),
     };
     let options = storage::Options {
-        checks_marks: true,
         purpose,
         ..storage::Options::default()
     };

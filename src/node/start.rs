@@ -233,7 +233,6 @@ async fn open_storage(
     let options = storage::Options {
         log_engine: config.log_engine,
         log_blobs_max: config.log_blobs_max,
-        checks_marks: true,
         purpose: match config.ignore_refusal {
             true => Purpose::RunDespiteRefusal,
             false => Purpose::Run,

@@ -82,7 +82,7 @@ pub struct Options {
     pub log_blob_bytes_max: usize,
     /// The maximum number of obsolete rows that one transaction removes.
     pub leftover_rows_max: usize,
-    /// Refuses rows that are ahead of their log, or behind it. A node sets this; tests may write rows without entries.
+    /// Refuses rows that are ahead of their log, or behind it. Tests that write rows without entries turn this off.
     pub checks_marks: bool,
     /// Why the directory is opened.
     pub purpose: Purpose,
@@ -123,7 +123,7 @@ impl Default for Options {
             log_blobs_max: limits::LOG_BLOBS_MAX,
             log_blob_bytes_max: limits::LOG_BLOB_BYTES_MAX,
             leftover_rows_max: limits::LEFTOVER_ROWS_MAX,
-            checks_marks: false,
+            checks_marks: true,
             purpose: Purpose::Run,
         }
     }
@@ -421,7 +421,7 @@ fn count_start(
         LastRun::open(database, &transaction)?.expect_receipt(starts)?;
     }
     log.start(starts)?;
-    database.commit(transaction)?;
+    database.commit_in_two_phases(transaction)?;
     Ok((incarnation, earlier))
 }
 

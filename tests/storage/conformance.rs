@@ -8,7 +8,7 @@ use kapu::env::Disk as _;
 use kapu::storage::conformance::{self, PARTITIONS};
 use kapu::storage::file::FileDisk;
 use kapu::storage::memory::{MemoryLog, MemoryState};
-use kapu::storage::{self, Identity, Opened, Options, Purpose, StorageError};
+use kapu::storage::{self, Fact, Identity, Opened, Options, Purpose, StorageError};
 
 use crate::support::{entry, env_with_threads, identity, log_write, no_failure, runtime, small_options};
 
@@ -77,8 +77,12 @@ type Damage = fn(&mut Vec<u8>);
 const LAST: &str = "the last entry";
 
 fn flip_last_entry(bytes: &mut [u8]) {
-    let at = bytes.windows(LAST.len()).rposition(|part| part == LAST.as_bytes());
-    bytes[at.expect("the file has the entry")] ^= 1;
+    flip(bytes, LAST);
+}
+
+fn flip(bytes: &mut [u8], text: &str) {
+    let at = bytes.windows(text.len()).rposition(|part| part == text.as_bytes());
+    bytes[at.expect("the file has the text")] ^= 1;
 }
 
 /// Symptom: a lost or damaged file was replaced by an empty or shorter one. Acknowledged entries and votes were gone.
@@ -117,6 +121,26 @@ fn a_lost_file_of_recent_commits_is_refused() {
             };
             assert_eq!(reason.contains("has recorded"), needs_receipt, "{case}: {reason}");
         }
+    }
+}
+
+/// Symptom: after a crash, redb dropped the damaged last commit of `log.redb`. The node had acknowledged that fact, or
+/// had told its peers the number of that start.
+#[test]
+fn a_damaged_last_fact_or_start_is_refused() {
+    let remember = |opened: &Opened| {
+        let (done, finished) = std::sync::mpsc::channel();
+        let done = Box::new(move || done.send(()).unwrap());
+        (opened.remember)(Fact::Refused(LAST.to_owned()), done);
+        finished.recv().unwrap();
+    };
+    let mut after_fact = Files::crashed_after(LogEngine::Ring, remember);
+    after_fact.change("log.redb", |bytes| flip_last_entry(bytes));
+    let mut after_start = Files::crashed_after(LogEngine::Ring, |_| ());
+    after_start.change("log.redb", |bytes| flip(bytes, "is_running"));
+    for mut files in [after_fact, after_start] {
+        let error = files.try_open(Purpose::Run).err().expect("it is refused");
+        assert!(error.to_string().contains("log.redb is corrupt"), "{error}");
     }
 }
 
@@ -263,13 +287,20 @@ impl Files {
     }
 
     /// A directory as a crash after five group commits leaves it.
-    #[expect(clippy::disallowed_methods, reason = "the test undoes the clean stop")]
     fn crashed(engine: LogEngine) -> Self {
+        Self::crashed_after(engine, |opened| {
+            (1..=4).for_each(|index| commit(opened, index, "x"));
+            commit(opened, 5, LAST);
+        })
+    }
+
+    /// A new directory as a crash after `work` leaves it.
+    #[expect(clippy::disallowed_methods, reason = "the test undoes the clean stop")]
+    fn crashed_after(engine: LogEngine, work: impl FnOnce(&Opened)) -> Self {
         let mut files = Self::new();
         files.engine = Some(engine);
         let opened = files.open();
-        (1..=4).for_each(|index| commit(&opened, index, "x"));
-        commit(&opened, 5, LAST);
+        work(&opened);
         let read = |name| Some((name, std::fs::read(files.directory.path().join(name)).ok()?));
         let contents: Vec<_> = storage::file_names().filter_map(read).collect();
         drop(opened);

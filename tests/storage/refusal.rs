@@ -337,10 +337,16 @@ fn a_damaged_mark_is_refused_when_it_is_loaded() {
         let mut marks = transaction.open_table(MARKS).unwrap();
         marks.insert(0, (1, 1, 1, 1, 1, false, &[7][..])).unwrap();
     });
-    let opened = open(directory.path(), &identity(2)).unwrap();
+    let at_start = open(directory.path(), &identity(2)).map(drop).unwrap_err();
+    let env = env_with_threads(FileDisk::new(directory.path()));
+    let unchecked = Options {
+        checks_marks: false,
+        ..Options::default()
+    };
+    let opened = storage::open_with(&env, &identity(2), no_failure(), unchecked).unwrap();
     let snapshot = opened.state.snapshot(PartitionId(0)).map(drop).unwrap_err();
     let loaded = opened.state.load(PartitionId(0), &mut |_, _| Ok(())).unwrap_err();
-    for error in [snapshot, loaded] {
+    for error in [at_start, snapshot, loaded] {
         let words = "state.redb is corrupt: the mark of partition 0 is damaged";
         assert!(error.to_string().contains(words), "{error}");
     }

@@ -77,6 +77,7 @@ pub fn small_options() -> Options {
         log_blobs_max: 6,
         log_blob_bytes_max: 1 << 20,
         leftover_rows_max: 5,
+        checks_marks: false,
         ..Options::default()
     }
 }

@@ -1,7 +1,7 @@
 //! The task that stores facts: what a node must remember of itself and its peers.
 //!
-//! It has its own sync, in another file than the recent group commits. So a log entry waits for it only while old blobs
-//! are removed. Otherwise, each grant would take twice as long with a slow disk.
+//! It has its own syncs, in another file than the recent group commits. So a log entry waits for it only while old
+//! blobs are removed. Otherwise, each grant would take much longer with a slow disk.
 
 use std::sync::Arc;
 
@@ -44,6 +44,8 @@ impl FactWriter {
 
     /// Stores facts with one commit, in the order in which they arrived.
     async fn store(&self, facts: Vec<(Fact, Completion)>) -> Result<(), StorageError> {
+        // Once for each phase of the commit.
+        self.disk.pace().await;
         self.disk.pace().await;
         self.file.remember(facts.iter().map(|(fact, _)| fact))?;
         self.disk.linger().await;

@@ -1,9 +1,7 @@
 //! One redb database: opening, closing, and the conversion of errors.
 //!
 //! All files use the same options: an explicit page cache, an integrity check of all pages at the start, default
-//! durability (one sync per commit), and no savepoints. redb writes a commit in one phase. So if the last commit is
-//! damaged after a crash, redb cannot distinguish this from an incomplete write, and drops that commit. Damage in other
-//! places is reported as an error.
+//! durability, and no savepoints. Damage is reported as an error, with one exception: see [`NamedDatabase::commit`].
 
 use std::io;
 use std::sync::{Mutex, PoisonError};
@@ -65,12 +63,23 @@ impl NamedDatabase {
         self.database.begin_write().map_err(|error| self.error(error))
     }
 
-    /// Makes a transaction durable.
+    /// Makes a transaction durable, with one sync. If it is the last one before a crash, and is then damaged, redb
+    /// takes it for an incomplete write, and drops it without an error. So use this only if a start notices that loss
+    /// in another file, or if the loss is harmless.
     ///
     /// # Errors
     /// [`StorageError`]. The state of the file is unknown then, and the commit must not be retried.
     pub fn commit(&self, transaction: WriteTransaction) -> Result<(), StorageError> {
         transaction.commit().map_err(|error| self.error(error))
+    }
+
+    /// Makes a transaction durable with two syncs. The second one records that it is complete, so damage is an error.
+    ///
+    /// # Errors
+    /// As [`Self::commit`].
+    pub fn commit_in_two_phases(&self, mut transaction: WriteTransaction) -> Result<(), StorageError> {
+        transaction.set_two_phase_commit(true);
+        self.commit(transaction)
     }
 
     /// A consistent view of the last commit.

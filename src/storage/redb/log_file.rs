@@ -222,7 +222,7 @@ impl LogFile {
                 }
             }
         }
-        self.database.commit(transaction)
+        self.database.commit_in_two_phases(transaction)
     }
 
     /// Makes the writes of a durable blob visible to readers.
