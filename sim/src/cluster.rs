@@ -8,6 +8,7 @@ mod backup;
 mod damage;
 mod founding;
 mod inspect;
+mod last_writes;
 mod life;
 mod operator;
 mod placement;
@@ -22,7 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use kapu::clock::{BoxFuture, Clock};
-use kapu::config::{ELECTION_TICKS, HEARTBEAT_TICKS, Keeping, NodeConfig};
+use kapu::config::{ELECTION_TICKS, HEARTBEAT_TICKS, Keeping, LogEngine, NodeConfig};
 use kapu::env::{Env, Spawn};
 use kapu::node::NodeHandle;
 use kapu::status::NodeStatus;
@@ -347,7 +348,7 @@ impl Cluster {
             tick: Duration::from_millis(options.election_ms) / ELECTION_TICKS,
             heartbeat_ticks: HEARTBEAT_TICKS,
             election_ticks: ELECTION_TICKS,
-            log_engine: None,
+            log_engine: (options.has_redb && node == 1).then_some(LogEngine::Redb),
             log_blobs_max: LOG_BLOBS_MAX,
             keeping: if options.short_logs { KEEPING_SHORT } else { KEEPING },
             state_bytes_max: options.locks_max.map_or(usize::MAX, |locks| {

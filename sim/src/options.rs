@@ -31,6 +31,8 @@ const MEMBERS_EVERY_MS: [Option<u64>; 5] = [None, None, Some(1_500), Some(3_000)
 const SLOW_SYNCS_MS: (u64, u64) = (400, 2_000);
 /// One of this many clusters has slow disks.
 const SLOW_DISKS_EVERY: u32 = 12;
+/// One of this many clusters has a node with the log engine `redb`, which is slow to simulate.
+const REDB_EVERY: u32 = 8;
 /// Number of spare machines for nodes that join later, one of these.
 const SPARES: [u64; 4] = [1, 2, 3, 4];
 
@@ -94,6 +96,9 @@ pub struct Options {
     /// For each founder, the number of its first starts with the oldest feature level.
     #[serde(default)]
     pub old_starts: Vec<u64>,
+    /// The first node uses the log engine `redb`. The others always use the default one.
+    #[serde(default)]
+    pub has_redb: bool,
 }
 
 impl Options {
@@ -133,6 +138,7 @@ impl Options {
             short_logs: pick(&mut from("keeping"), &[true, false, false]),
             slow_syncs_ms: None,
             old_starts: draw_old_starts(&mut from("versions"), nodes),
+            has_redb: from("engine").random_ratio(1, REDB_EVERY),
         };
         match from("slow disks").random_ratio(1, SLOW_DISKS_EVERY) {
             true => options.with_slow_disks(),
@@ -148,6 +154,8 @@ impl Options {
         Self {
             slow_syncs_ms: Some(SLOW_SYNCS_MS),
             spares: 0,
+            // It needs a faster disk.
+            has_redb: false,
             // A move needs many syncs.
             nodes: self.nodes.min(5),
             replication: all_replicas(),

@@ -84,6 +84,7 @@ pub async fn play(plan: Plan, trace: Trace) -> RunResult {
     let simulated = true_time().unwrap_or_default();
     cluster.nodes().for_each(|node| cluster.crash(node));
     let disks = cluster.durable();
+    cluster.check_last_writes();
     (ending.failures, ending.panics) = (cluster.failures(), spawn.panics());
     let counts = count(&cluster, &workload, &nemesis);
     // The remaining tasks of the nodes must be dropped while the simulated world still exists.

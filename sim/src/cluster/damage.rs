@@ -45,7 +45,7 @@ pub(super) struct Damaged {
 /// Whether some of the flipped bits are in data that the node needs, so that it must not start. Compares two images of
 /// the disk, without the code of the node.
 fn is_flipped_in_use(before: &Image, after: &Image) -> bool {
-    let mut databases = after.files().filter(|(name, _)| *name != BLOBS);
+    let mut databases = after.files().filter(|(name, _)| name.ends_with(".redb"));
     if databases.any(|(_, bytes)| open(bytes).is_none()) {
         return true;
     }

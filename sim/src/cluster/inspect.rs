@@ -14,8 +14,8 @@ use kapu::types::{NodeId, PartitionId};
 
 use super::Cluster;
 use crate::evidence::{DurableReplica, Voters};
-use crate::trace::Trace;
 use crate::world::clock::SimClock;
+use crate::world::disk::DiskState;
 
 impl Cluster {
     /// The durable state of every partition on every disk. If a disk cannot be read and was not damaged, that is a
@@ -47,10 +47,12 @@ impl Cluster {
 
     /// Opens a copy of the durable content of a disk.
     pub(super) fn open_durable(&self, node: u64) -> Result<storage::Opened, storage::StorageError> {
+        self.open_copy(node, &self.disk_state(node).durable_copy())
+    }
+
+    /// Opens a copy of the disk of `node`.
+    pub(super) fn open_copy(&self, node: u64, copy: &DiskState) -> Result<storage::Opened, storage::StorageError> {
         let machine = self.machine(node);
-        let copy = machine
-            .disk_state
-            .durable_copy(Trace::new(None).expect("without a file"));
         let env = Env {
             clock: Arc::new(SimClock::new(std::time::Duration::ZERO, 0)),
             network: Arc::new(machine.network.clone()),

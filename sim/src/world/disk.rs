@@ -203,15 +203,29 @@ impl DiskState {
 
     /// A copy with only the durable content and without faults, for the inspection at the end of a run.
     #[must_use]
-    pub fn durable_copy(&self, trace: Trace) -> Self {
+    pub fn durable_copy(&self) -> Self {
         let state = self.lock();
-        let copy = Self::new(state.node, 0, trace);
+        let copy = Self::new(state.node, 0, Trace::new(None).expect("without a file"));
         let files = state
             .files
             .iter()
             .map(|(name, file)| (name.clone(), file.durable_copy()));
         copy.lock().files = files.collect();
         copy
+    }
+
+    /// For each file, its name and a copy of the disk with one flipped bit in the last writes to that file.
+    #[must_use]
+    pub fn copies_with_last_write_flipped(&self, seed: u64) -> Vec<(String, Self)> {
+        let mut rng = kapu::env::rng(seed, "last writes");
+        let names: Vec<_> = self.lock().files.keys().cloned().collect();
+        let flip = |name: String| {
+            let file = self.lock().files[&name].copy_with_last_write_flipped(&mut rng)?;
+            let copy = self.durable_copy();
+            copy.lock().files.insert(name.clone(), file);
+            Some((name, copy))
+        };
+        names.into_iter().filter_map(flip).collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

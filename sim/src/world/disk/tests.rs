@@ -60,7 +60,7 @@ fn a_failed_sync_saves_nothing() {
     file.write(0, b"x").unwrap();
     assert!(file.sync_data().is_err());
     assert_eq!(disk_state.done().errors, 1);
-    let copy = disk_state.durable_copy(Trace::new(None).unwrap());
+    let copy = disk_state.durable_copy();
     assert_eq!(copy.boot().open("f").unwrap().len().unwrap(), 0);
 }
 
@@ -110,6 +110,22 @@ fn bits_flip_only_in_old_and_used_sectors() {
         rotten += sectors;
     }
     assert!(rotten > 0);
+}
+
+#[test]
+fn a_copy_gets_one_flipped_bit_in_the_last_writes() {
+    let disk_state = disk_state(1);
+    let before = three_syncs(&disk_state);
+    let mut sectors = std::collections::BTreeSet::new();
+    for seed in 0..20 {
+        let (_, copy) = disk_state.copies_with_last_write_flipped(seed).remove(0);
+        let after = content(&copy);
+        let changed: Vec<_> = (0..before.len()).filter(|at| before[*at] != after[*at]).collect();
+        assert_eq!(changed.len(), 1);
+        sectors.insert(changed[0] / SECTOR);
+    }
+    assert_eq!(sectors, [1, 2].into());
+    assert_eq!(content(&disk_state), before);
 }
 
 #[test]
