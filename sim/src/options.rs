@@ -154,7 +154,7 @@ impl Options {
         Self {
             slow_syncs_ms: Some(SLOW_SYNCS_MS),
             spares: 0,
-            // It needs a faster disk.
+            // With two slow syncs for each commit, requests would exceed the timeout of the clients.
             has_redb: false,
             // A move needs many syncs.
             nodes: self.nodes.min(5),

@@ -232,6 +232,8 @@ fn count(cluster: &Cluster, workload: &Workload, nemesis: &Nemesis) -> Counts {
         ("disks_found_corrupt", events.corrupt),
         ("disks_refused", events.refused),
         ("disks_mismatched", events.mismatched),
+        ("last_writes_refused", events.flips_refused),
+        ("last_writes_harmless", events.flips_harmless),
         ("faults_skipped", events.skipped),
         ("members_changed", events.changes),
         ("nodes_drained", events.drained),

@@ -12,7 +12,7 @@ use crate::cli::seams;
 use crate::cli::settings::DATA_DIR_DEFAULT;
 use crate::limits;
 use crate::network::GrpcNetwork;
-use crate::node::{RecoverError, last_entries, other_members, recover, stored_home};
+use crate::node::{RecoverError, last_entries, lost_commits, other_members, recover, stored_home};
 use crate::raft::Position;
 use crate::security::Credentials;
 use crate::service;
@@ -64,6 +64,15 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     };
     old.check_stopped(credentials).await?;
     note(warning(&home, &last_entries(&env).await.map_err(refuse)?));
+    if let Some(reason) = lost_commits(&env).await.map_err(refuse)? {
+        note(format_args!(
+            "this data directory is damaged, and may lack the last granted locks; {reason}"
+        ));
+    }
+    note(format_args!(
+        "the new cluster grants no locks for {:?} (--pause). That must cover your longest lease, or a lock can have two holders",
+        args.pause
+    ));
     if !args.yes && !confirmed()? {
         note("cancelled; nothing was changed");
         return Ok(Exit::No);

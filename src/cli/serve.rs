@@ -234,6 +234,7 @@ fn not_started(error: StartError) -> Failure {
     let exit = match &error {
         StartError::Storage(
             StorageError::Corrupt { .. }
+            | StorageError::LostCommits { .. }
             | StorageError::Refused { .. }
             | StorageError::Copied { .. }
             | StorageError::Newer { .. },

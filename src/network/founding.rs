@@ -21,7 +21,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::limits;
-use crate::storage::{Founded, Origin, replacement};
+use crate::storage::{Founded, Origin, advice};
 use crate::types::{ClusterId, NodeId, StorageId, list_nodes};
 use crate::wire::frame::Greeting;
 
@@ -290,7 +290,7 @@ impl Founding {
                 "Node {own} is running at {address}, so do not remove it. To add another node, use `kapu serve --join {client}` without --node-id and \
                  --peers"
             ),
-            None => replacement(called_as.unwrap_or(own), client),
+            None => advice::refused(called_as.unwrap_or(own), client),
         };
         Some(if self.founds_alone() {
             format!(

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use super::accepted::AcceptedFrames;
 use super::founding::{Founding, Received};
 use crate::env::{Refusal, RefusalReason};
-use crate::storage::{Fact, LastCommit, Origin, PeerLife, Remember, replacement};
+use crate::storage::{Fact, LastCommit, Origin, PeerLife, Remember, advice};
 use crate::types::{ClusterId, Incarnation, NodeId, list_nodes};
 use crate::wire::FrameHeader;
 use crate::wire::frame::Greeting;
@@ -260,7 +260,7 @@ impl Gate {
             self.record(header.from, Received::Member(cluster, client.clone()));
         } else if is_alone && std::mem::take(&mut state.is_recently_founded) {
             drop(state);
-            let words = replacement(header.to, client);
+            let words = advice::refused(header.to, client);
             let words = format!(
                 "this node has founded a cluster, but node {} of cluster {cluster} expects a member at this address: the data directory was lost, and both \
                  clusters grant the same locks. {words}. Only if this is meant to be another cluster, start this node again: it then continues",
@@ -373,7 +373,7 @@ impl Gate {
         if is_retired {
             self.retire(refusal);
         } else if is_first {
-            let words = replacement(self.0.own, &refusal.client_address);
+            let words = advice::refused(self.0.own, &refusal.client_address);
             tracing::error!(
                 %refusal,
                 "this node is suspended until that peer accepts its data directory again. If the data directory was lost or replaced: {words}"
@@ -384,7 +384,7 @@ impl Gate {
     /// Stops this node, also at later starts. `refusal` is one of those of the majority.
     fn retire(&self, refusal: &Refusal) {
         let (own, address) = (self.0.own, &refusal.client_address);
-        let words = replacement(own, address);
+        let words = advice::refused(own, address);
         let words = format!(
             "{refusal}; a majority of the voters refuses this data directory. If `kapu node list --endpoints {address}` shows that node {own} is \
              live, this data directory is a copy: delete it, and do not remove the node. Otherwise: {words}"

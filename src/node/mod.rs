@@ -134,7 +134,7 @@ pub use builder::{NodeBuilder, OpenStorage};
 pub use handle::NodeHandle;
 pub use join::{JoinError, OnProgress};
 use mailboxes::Mailboxes;
-pub use recovery::{RecoverError, last_entries, other_members, recover, stored_home};
+pub use recovery::{RecoverError, last_entries, lost_commits, other_members, recover, stored_home};
 pub use restore::{InitialState, restore};
 
 /// How long a stopping node waits until other nodes have taken over its leaderships.
@@ -221,7 +221,7 @@ pub enum NodeFailure {
     #[error(transparent)]
     TooOld(TooOld),
     /// The leader of a partition does not have the committed entries of this node.
-    #[error("partition {0}: {1}. {advice}", advice = storage::after_damage())]
+    #[error("partition {0}: {1}. {advice}", advice = storage::advice::unusable())]
     Conflict(PartitionId, Conflict),
 }
 

@@ -109,6 +109,21 @@ pub async fn last_entries(env: &Env) -> Result<Vec<(PartitionId, Option<Position
     entries
 }
 
+/// Why the data directory of `env` may lack its last commits; `None` if it has all. [`recover`] accepts such a loss.
+///
+/// # Errors
+/// As [`stored_home`].
+pub async fn lost_commits(env: &Env) -> Result<Option<String>, RecoverError> {
+    match open(env, &stored_home(env)?, Purpose::FindLoss, Arc::new(|_| ())) {
+        Ok(opened) => {
+            close(opened).await;
+            Ok(None)
+        }
+        Err(StorageError::LostCommits { file, reason }) => Ok(Some(format!("{file}: {reason}"))),
+        Err(error) => Err(error.into()),
+    }
+}
+
 /// Makes the node on the data directory of `env` the only node of a new cluster, and returns the id of that cluster.
 /// `machines` creates the state machines of the node. The new cluster grants nothing for the time `pause`. If there is
 /// a longer pause of an earlier recovery, that one counts, unless `ends_pause` is true.
@@ -308,7 +323,8 @@ async fn prepare_all(
 /// The end of the log of a partition, to which the recovery appends.
 struct Ending {
     last: Position,
-    /// Whether the log is replaced, because a snapshot was installed that is not part of it.
+    /// Whether the log is replaced, because it lacks the last entry in the rows. Either a snapshot was installed, or
+    /// the last commits are lost.
     is_replaced: bool,
     members: Membership,
     /// Whether this node has the state of the partition.
@@ -321,9 +337,9 @@ impl Ending {
     /// Reads the log of `partition`.
     fn of(opened: &Opened, home: &Home, partition: PartitionId) -> Result<Self, StorageError> {
         let (node, partitions) = (home.node_id, home.partitions);
-        let loaded = opened.state.load(partition, &mut |_, _| Ok(()))?;
+        let mark = opened.state.load(partition, &mut |_, _| Ok(()))?.mark;
         let storage::Recovered { hard_state, log } = opened.log.recover(partition)?;
-        let (is_replaced, mark) = (loaded.replaces(&log), loaded.mark);
+        let is_replaced = !log.has(mark.applied);
         let (base, last) = if is_replaced {
             (mark.applied, mark.applied)
         } else {

@@ -17,9 +17,6 @@ use crate::config::LogEngine;
 use crate::env::Disk;
 use crate::types::StorageId;
 
-/// The second file of the engine `sqlite`, with its latest blobs.
-pub(super) const SQLITE_WAL_FILE: &str = "blobs.sqlite-wal";
-
 impl LogEngine {
     /// The name of the file with the blobs.
     pub(super) const fn file(self) -> &'static str {
@@ -35,6 +32,14 @@ impl LogEngine {
         match self {
             Self::Ring => false,
             Self::Redb | Self::Sqlite => true,
+        }
+    }
+
+    /// Looks for damage that [`Self::open`] would hide by dropping the last blobs.
+    pub(super) fn check_files(self, disk: &dyn Disk) -> Result<(), StorageError> {
+        match self {
+            Self::Ring | Self::Redb => Ok(()),
+            Self::Sqlite => super::sqlite_wal::check(disk),
         }
     }
 

@@ -7,6 +7,7 @@
 //! once, and never retries a sync: a failed fsync may have dropped the dirty pages, and a second one would then report
 //! success.
 
+pub(crate) mod advice;
 mod blobs;
 pub mod conformance;
 pub mod file;
@@ -24,6 +25,7 @@ mod redb;
 mod ring;
 #[cfg(feature = "sqlite")]
 mod sqlite;
+mod sqlite_wal;
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -92,36 +94,6 @@ pub enum Fact {
 /// Makes a fact durable, and then calls the completion. Never blocks. It does not keep the store open, but accepted
 /// facts are written before the store closes.
 pub type Remember = Arc<dyn Fn(Fact, Completion) + Send + Sync>;
-
-/// A text for users: what to do with `node`, whose disk the cluster refuses. `address` is the client address of another
-/// member.
-#[must_use]
-pub fn replacement(node: NodeId, address: &str) -> String {
-    let steps = steps_to_replace(&node.to_string(), address);
-    format!("{WITHOUT_REPLICAS}, and do not follow these steps. Replace the node: {steps}")
-}
-
-/// A text for users: what to do with a damaged data directory. Each case has its own line.
-pub(crate) fn after_damage() -> String {
-    format!(
-        "What to do:\n\
-         - {WITHOUT_REPLICAS}.\n\
-         - In other clusters, replace the node: {}. ID is the id of this node, and ADDR the client address of another one.\n\
-         - If there is no other node, the locks of this cluster are lost: start it with an empty data directory and `--first-token N`, where N is \
-         greater than every token that was granted",
-        steps_to_replace("ID", "ADDR")
-    )
-}
-
-const WITHOUT_REPLICAS: &str = "With --replication 1, see \"An only voter is refused\" in OPERATIONS.md";
-
-fn steps_to_replace(node: &str, address: &str) -> String {
-    format!(
-        "start a new one with an empty data directory and another peer address, using `kapu serve --join {address} --data-dir DIR \
-         --listen CLIENT_ADDR --peer-listen PEER_ADDR`, wait until `kapu node list --endpoints {address}` shows that it is up to date. If \
-         node {node} is not live there, remove it: `kapu node remove {node} --endpoints {address}`"
-    )
-}
 
 /// Called once with the first error, on any thread.
 pub type FailureHandler = Arc<dyn Fn(StorageError) + Send + Sync>;
@@ -301,11 +273,19 @@ pub enum StorageError {
         reason: String,
     },
     /// The content is damaged.
-    #[error("{file} is corrupt: {reason}. {}", after_damage())]
+    #[error("{file} is corrupt: {reason}. {}", advice::unusable())]
     Corrupt {
         /// The file.
         file: String,
         /// What is wrong.
+        reason: String,
+    },
+    /// The last commits may be lost. The rest is intact, so a recovery can use it.
+    #[error("{file} is corrupt: {reason}. {}", advice::recoverable())]
+    LostCommits {
+        /// The file.
+        file: String,
+        /// How the loss was noticed.
         reason: String,
     },
     /// A majority of the voters has refused the directory.
@@ -350,13 +330,18 @@ pub enum StorageError {
     },
 }
 
-/// The advice for a file that may be missing or old.
-const PUT_BACK: &str = "If a file of the data directory was moved or replaced, first try to put it back";
-
 impl StorageError {
     fn corrupt(file: &str, reason: String) -> Self {
         let file = file.to_owned();
         Self::Corrupt { file, reason }
+    }
+
+    /// Marks damage as one that affects only the last commits.
+    fn of_last_commits(self) -> Self {
+        match self {
+            Self::Corrupt { file, reason } => Self::LostCommits { file, reason },
+            other => other,
+        }
     }
 
     fn from_io(file: &str, error: &std::io::Error) -> Self {

@@ -2,9 +2,11 @@
 //!
 //! If the directory may belong to another node, the node does not start, and the error contains both values. Each start
 //! stores a new incarnation, so that two runs of a node can always be distinguished. It does that only after all
-//! checks: otherwise a start that is refused for an old file would make the right file look old, too.
+//! checks: otherwise a start that is refused for an old file would make the right file look old, too. The commits
+//! before that need only one sync each: the next start would repeat them.
 
 mod checks;
+mod options;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rand::RngExt as _;
 
-use super::blobs::{Blobs, SQLITE_WAL_FILE};
+use super::blobs::Blobs;
 use super::file::created_us;
 use super::log::{CollectBounds, Logs};
 use super::receipt::{RECEIPT_FILE, Receipt};
@@ -22,6 +24,7 @@ use super::redb::log_file::LogFile;
 use super::redb::meta::Meta;
 use super::redb::state::RedbState;
 use super::redb::{LOG_FILE, STATE_FILE, state_file};
+use super::sqlite_wal::WAL_FILE;
 use super::{FailureHandler, Founded, LastCommit, LogStore, Origin, PeerLife, Remember, StateStore, StorageError};
 use crate::clock::BoxFuture;
 use crate::config::LogEngine;
@@ -30,7 +33,10 @@ use crate::limits;
 use crate::raft::Membership;
 use crate::types::{ClusterId, Incarnation, NodeId, PartitionId, PastLife, StorageId};
 pub(crate) use checks::fit_log;
-use checks::{check_commits, check_copy, check_epoch, check_marks, check_no_engine, check_receipt};
+use checks::{
+    allow_loss_in_recovery, check_commits, check_copy, check_epoch, check_marks, check_no_engine, check_receipt,
+};
+pub use options::{Options, Purpose};
 
 /// The identity of a node, which its data directory must match.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,68 +71,6 @@ pub struct Home {
     pub node_id: NodeId,
     /// The number of partitions of the cluster.
     pub partitions: u32,
-}
-
-/// The limits of the storage. The defaults are for servers; tests use smaller ones.
-#[derive(Clone, Copy, Debug)]
-pub struct Options {
-    /// The engine of the recent group commits; `None` for the stored one, or for the default in a new directory.
-    pub log_engine: Option<LogEngine>,
-    /// The page cache of the log, in bytes.
-    pub log_cache_bytes: usize,
-    /// The page cache of the state, in bytes.
-    pub state_cache_bytes: usize,
-    /// The maximum number of group commits before old ones are removed.
-    pub log_blobs_max: usize,
-    /// The maximum size of all group commits before old ones are removed.
-    pub log_blob_bytes_max: usize,
-    /// The maximum number of obsolete rows that one transaction removes.
-    pub leftover_rows_max: usize,
-    /// Refuses rows that are ahead of their log, or behind it. Tests that write rows without entries turn this off.
-    pub checks_marks: bool,
-    /// Why the directory is opened.
-    pub purpose: Purpose,
-}
-
-/// Why a data directory is opened.
-///
-/// A *copy* is a directory that was copied while its node ran, or after the node had crashed.
-///
-/// | | a stored refusal of the peers | a copy | an unfinished recovery | fewer commits than the receipt |
-/// |---|---|---|---|---|
-/// | `Run` | error | error | error | error |
-/// | `RunOnCopy` | error | becomes the original | error | error |
-/// | `RunDespiteRefusal` | is deleted | becomes the original | error | error |
-/// | `Inspect` | stays | stays a copy | allowed | warning |
-/// | `Recover` | is deleted | becomes the original | allowed | warning |
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
-    /// A node starts.
-    Run,
-    /// A node starts, and its peers can check that a copy is complete.
-    RunOnCopy,
-    /// A node starts with `--ignore-refusal`.
-    RunDespiteRefusal,
-    /// A command reads the directory of a stopped node. This is no start: there is no incarnation, and nothing may be
-    /// written.
-    Inspect,
-    /// A command prepares the directory for a new cluster.
-    Recover,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            log_engine: None,
-            log_cache_bytes: limits::LOG_CACHE_BYTES_MAX,
-            state_cache_bytes: limits::STATE_CACHE_BYTES_MAX,
-            log_blobs_max: limits::LOG_BLOBS_MAX,
-            log_blob_bytes_max: limits::LOG_BLOB_BYTES_MAX,
-            leftover_rows_max: limits::LEFTOVER_ROWS_MAX,
-            checks_marks: true,
-            purpose: Purpose::Run,
-        }
-    }
 }
 
 /// An open data directory, or a custom storage in its place ([`crate::node::NodeBuilder::storage`]).
@@ -171,7 +115,7 @@ pub struct Opened {
 /// The names of the data files. This includes those of all log engines; a directory has those of only one.
 pub fn file_names() -> impl Iterator<Item = &'static str> {
     let engines = LogEngine::ALL.map(LogEngine::file);
-    [LOG_FILE, STATE_FILE, SQLITE_WAL_FILE, RECEIPT_FILE]
+    [LOG_FILE, STATE_FILE, WAL_FILE, RECEIPT_FILE]
         .into_iter()
         .chain(engines)
 }
@@ -272,15 +216,15 @@ pub fn open_with(
     if !stored.has_state {
         remember_state(&log)?;
     }
-    let has_receipt = stored.engine.needs_receipt() && options.purpose != Purpose::Inspect;
-    let receipt = has_receipt.then(|| Receipt::open(&*env.disk, stored.storage_id));
+    let writes_receipts = stored.engine.needs_receipt() && !options.purpose.only_reads();
+    let receipt = writes_receipts.then(|| Receipt::open(&*env.disk, stored.storage_id));
     let (log, scanned) = LogFile::load(log, blobs, receipt.transpose()?, identity.logs())?;
     if options.checks_marks {
-        check_marks(&log, &state)?;
+        check_marks(&log, &state, options.purpose)?;
     }
-    let (incarnation, earlier) = match options.purpose {
-        Purpose::Inspect => Default::default(),
-        _ => count_start(env, &log, stored.blobs_created)?,
+    let (incarnation, earlier) = match options.purpose.only_reads() {
+        true => Default::default(),
+        false => count_start(env, &log, stored.blobs_created)?,
     };
     let on_failure = once(on_failure);
     let bounds = CollectBounds {
@@ -320,7 +264,7 @@ fn begin_new(env: &Env, log: &NamedDatabase) -> Result<(), StorageError> {
         }
         begin(env, &mut meta)?;
     }
-    log.commit(transaction)
+    log.commit_with_one_sync(transaction)
 }
 
 /// The metadata in the log's file before this start.
@@ -347,7 +291,7 @@ fn open_log(
     let opened = {
         let mut meta = Meta::open(log, &transaction)?;
         let storage_id = meta.check_format()?;
-        if !matches!(options.purpose, Purpose::Inspect | Purpose::Recover) && meta.recovering()?.is_some() {
+        if !options.purpose.only_reads() && options.purpose != Purpose::Recover && meta.recovering()?.is_some() {
             return Err(
                 log.mismatch("has an unfinished recovery; run `kapu recover` on this data directory again. If `kapu restore` has created it, empty it and repeat that command".to_owned())
             );
@@ -356,7 +300,7 @@ fn open_log(
             meta.set_refusal(None)?;
             meta.set_doubts(&BTreeSet::new())?;
         }
-        if let Some(reason) = meta.refusal()?.filter(|_| options.purpose != Purpose::Inspect) {
+        if let Some(reason) = meta.refusal()?.filter(|_| !options.purpose.only_reads()) {
             let file = log.file().to_owned();
             return Err(StorageError::Refused { file, reason });
         }
@@ -368,6 +312,7 @@ fn open_log(
         meta.check(identity)?;
         let engine = meta.log_engine(options.log_engine)?;
         let starts = meta.starts()?;
+        allow_loss_in_recovery(engine.check_files(&*env.disk), options.purpose)?;
         let blobs = LogFile::open_blobs(&*env.disk, log, &transaction, (storage_id, starts == 0), engine)?;
         check_epoch(log, &*blobs, starts)?;
         let at_last_start = meta.lives()?.last().map_or(0, |life| life.commits);
@@ -378,8 +323,9 @@ fn open_log(
         if last_run.is_copy(blobs_created)? {
             check_copy(env, options.purpose)?;
         }
-        if last_run.has_receipt(starts)? {
-            check_receipt(&*blobs, &Receipt::open(&*env.disk, storage_id)?, options.purpose)?;
+        if last_run.crashed_with_receipt(starts)? {
+            let receipt = Receipt::open(&*env.disk, storage_id)?;
+            allow_loss_in_recovery(check_receipt(&*blobs, &receipt), options.purpose)?;
         }
         let stored = Stored {
             storage_id,
@@ -393,7 +339,7 @@ fn open_log(
         };
         (stored, blobs)
     };
-    log.commit(transaction)?;
+    log.commit_with_one_sync(transaction)?;
     Ok(opened)
 }
 
@@ -417,11 +363,11 @@ fn count_start(
     if earlier.iter().any(|life| life.incarnation.starts() >= starts) {
         return Err(database.corrupt(format!("start {starts} of the node does not follow its earlier starts")));
     }
-    if log.has_receipt() {
+    if log.writes_receipts() {
         LastRun::open(database, &transaction)?.expect_receipt(starts)?;
     }
     log.start(starts)?;
-    database.commit_in_two_phases(transaction)?;
+    database.commit(transaction)?;
     Ok((incarnation, earlier))
 }
 
@@ -437,7 +383,7 @@ fn open_state(
         let mut meta = Meta::open(state, &transaction)?;
         let is_new = meta.is_new()?;
         if is_new && stored.has_state {
-            let reason = format!("it is empty, but according to {LOG_FILE} it was written before");
+            let reason = format!("it was missing or empty, but according to {LOG_FILE} it was written before");
             return Err(state.corrupt(reason));
         }
         if is_new {
@@ -459,13 +405,13 @@ fn open_state(
         meta.bind(identity)?;
     }
     state_file::create_tables(state, &transaction)?;
-    state.commit(transaction)
+    state.commit_with_one_sync(transaction)
 }
 
 fn remember_state(log: &NamedDatabase) -> Result<(), StorageError> {
     let transaction = log.begin_write()?;
     Meta::open(log, &transaction)?.set_has_state()?;
-    log.commit(transaction)
+    log.commit_with_one_sync(transaction)
 }
 
 /// Both stores share one handler, which is called only for the first error.

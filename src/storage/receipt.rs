@@ -7,8 +7,8 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::StorageError;
 use super::named_file::NamedFile;
-use super::{PUT_BACK, StorageError};
 use crate::env::Disk;
 use crate::types::StorageId;
 
@@ -45,7 +45,7 @@ impl Receipt {
         let reason = "it is missing or damaged, so the last commits before the crash cannot be checked";
         match found == self.encode(seq) {
             true => Ok(seq),
-            false => Err(self.file.corrupt(format!("{reason}. {PUT_BACK}"))),
+            false => Err(self.file.corrupt(reason)),
         }
     }
 

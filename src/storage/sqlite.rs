@@ -3,7 +3,7 @@
 //! Each blob is one transaction in the write-ahead log of `SQLite`, with one sync; the receipt adds a second one.
 //! `SQLite` copies that log to its main file between two writes and not during one. A failed sync is final: nothing is
 //! written after it, not even when the file is closed. `SQLite` opens its files itself, so this engine needs a
-//! directory in the file system.
+//! directory in the file system. [`super::sqlite_wal`] checks the log before `SQLite` reads it.
 
 use std::ops::Range;
 use std::path::Path;
@@ -12,8 +12,9 @@ use std::sync::{Mutex, MutexGuard};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OptionalExtension as _};
 
-use super::blobs::{Blobs, SQLITE_WAL_FILE};
+use super::blobs::Blobs;
 use super::named_file::NamedFile;
+use super::sqlite_wal::WAL_FILE;
 use super::{StorageError, lock};
 use crate::config::LogEngine;
 use crate::env::Disk;
@@ -63,25 +64,19 @@ impl SqliteBlobs {
             return Err(StorageError::Io { file, reason });
         };
         let path = directory.join(name);
-        let log = read_log(disk)?;
+        let has_wal = NamedFile::open(disk, WAL_FILE)?.len()? > 0;
         // SQLite would create a new database, and delete the log.
         let is_missing = |error: std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
-        if !log.is_empty() && path.metadata().map_or_else(is_missing, |file| file.len() == 0) {
-            let reason = format!("it is missing or empty, but {SQLITE_WAL_FILE} was written before");
+        if has_wal && path.metadata().map_or_else(is_missing, |file| file.len() == 0) {
+            let reason = format!("it is missing or empty, but {WAL_FILE} was written before");
             return Err(StorageError::Corrupt { file, reason });
         }
         let opened = connect(&path).and_then(|writer| {
-            let recovered = writer.query_row("PRAGMA wal_checkpoint(PASSIVE)", (), |row| row.get::<_, i64>(1))?;
             writer.execute_batch(SCHEMA)?;
-            Ok((recovered, scan(&writer, first)?, writer, connect(&path)?))
+            Ok((scan(&writer, first)?, writer, connect(&path)?))
         });
-        let (recovered, found, writer, reader) = opened.map_err(|error| from_sqlite(&file, &error))?;
+        let (found, writer, reader) = opened.map_err(|error| from_sqlite(&file, &error))?;
         let Found { start, stored, seqs } = found;
-        // The receipt would show this, too. But earlier versions wrote none.
-        if !is_header_intact(&log) || commits_after(&log, recovered) > 1 {
-            let reason = format!("its log is damaged after frame {recovered}");
-            return Err(StorageError::Corrupt { file, reason });
-        }
         let (owner, last_epoch) = start.unwrap_or_else(|| (storage_id.to_string(), 0));
         if owner != storage_id.to_string() {
             let reason = format!("belongs to storage {owner}, and not to {storage_id}");
@@ -92,7 +87,8 @@ impl SqliteBlobs {
             return Err(StorageError::Corrupt { file, reason });
         }
         Ok(Self {
-            file,
+            // The latest blobs are in the second file, so the checks of a start cannot tell which one is wrong.
+            file: format!("{file} (or its -wal file)"),
             storage_id,
             last_epoch: last_epoch.unsigned_abs(),
             writer: Mutex::new(writer),
@@ -203,54 +199,6 @@ fn connect(path: &Path) -> rusqlite::Result<Connection> {
     // The `-wal` file grows while another program reads the database. This limit lets it shrink afterwards.
     connection.pragma_update(None, "journal_size_limit", number(4 * CHECKPOINT_BYTES as u64))?;
     Ok(connection)
-}
-
-/// The content of the log of `SQLite`.
-fn read_log(disk: &dyn Disk) -> Result<Vec<u8>, StorageError> {
-    let file = NamedFile::open(disk, SQLITE_WAL_FILE)?;
-    let length = usize::try_from(file.len()?).expect("the log fits into memory");
-    let mut log = vec![0; length];
-    file.read(0, &mut log)?;
-    Ok(log)
-}
-
-/// The number of commits in the log after its first frames, which `SQLite` has recovered. `SQLite` drops everything
-/// after the first damaged frame. A single commit there may have been interrupted; a second one proves that the first
-/// was complete. See <https://www.sqlite.org/fileformat2.html#the_write_ahead_log>.
-fn commits_after(log: &[u8], recovered: i64) -> usize {
-    const HEADER: usize = 32;
-    const FRAME_HEADER: usize = 24;
-    let Some((header, frames)) = log.split_at_checked(HEADER) else {
-        return 0;
-    };
-    let page = u32::from_be_bytes(header[8..12].try_into().expect("four bytes"));
-    let frames = frames.chunks_exact(FRAME_HEADER + page as usize);
-    let is_commit = |frame: &&[u8]| frame[8..16] == header[16..24] && frame[4..8] != [0; 4];
-    frames
-        .skip(usize::try_from(recovered).unwrap_or(0))
-        .filter(is_commit)
-        .count()
-}
-
-/// Whether the checksum of the header is right. Otherwise `SQLite` ignores all frames. The header is durable before the
-/// first frame is written.
-fn is_header_intact(log: &[u8]) -> bool {
-    let Some((header, frames)) = log.split_at_checked(32) else {
-        return true;
-    };
-    let word = |at: usize| {
-        let bytes: [u8; 4] = header[at..at + 4].try_into().expect("four bytes");
-        match header[3] & 1 {
-            0 => u32::from_le_bytes(bytes),
-            _ => u32::from_be_bytes(bytes),
-        }
-    };
-    let sum = (0..24).step_by(8).fold((0_u32, 0_u32), |(first, second), at| {
-        let first = first.wrapping_add(word(at)).wrapping_add(second);
-        (first, second.wrapping_add(word(at + 4)).wrapping_add(first))
-    });
-    let stored = [24, 28].map(|at| u32::from_be_bytes(header[at..at + 4].try_into().expect("four bytes")));
-    stored == [sum.0, sum.1] || frames.iter().all(|byte| *byte == 0)
 }
 
 /// The rows of the database at the start.

@@ -432,6 +432,56 @@ async fn a_missing_file_of_sqlite_is_called_missing_and_can_be_put_back() {
     single.starts().await;
 }
 
+/// Symptom: `kapu recover` refused the directory because its rows were ahead of its log, although they had all locks.
+#[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the test damages a file")]
+async fn a_recovery_keeps_the_saved_locks_of_lost_commits() {
+    let single = Single::new();
+    single.cluster_id(&["--log-engine", "sqlite"]).await;
+    let mut node = single.start().await;
+    let find = |file: &str, name: &str| {
+        let bytes = std::fs::read(single.data().join(file)).unwrap();
+        bytes.windows(name.len()).position(|part| part == name.as_bytes())
+    };
+    let lock = async |name, owner| {
+        let line = [
+            "try-lock",
+            name,
+            "--owner",
+            owner,
+            "--ttl=1h",
+            "--endpoints",
+            &single.listen,
+        ];
+        run(kapu().args(line)).await.status.code()
+    };
+    single.token("ready").await;
+    // The second save shows that the first one is complete.
+    for name in ["first-lock", "second-lock"] {
+        assert_eq!(lock(name, "keeper").await, Some(0));
+        until("the lock is saved", async || find("state.redb", name)).await;
+    }
+    node.kill();
+    let wal = File::options().write(true).open(single.data().join("blobs.sqlite-wal"));
+    wal.unwrap()
+        .set_len(find("blobs.sqlite-wal", "first-lock").unwrap() as u64)
+        .unwrap();
+    single
+        .refuses_with(78, &[], &["or its -wal file", "run `kapu recover"])
+        .await;
+
+    let output = run(kapu()
+        .args(["recover", "--yes", "--pause=1ms", "--data-dir"])
+        .arg(single.data()))
+    .await;
+    let said = stderr(&output);
+    assert_eq!(output.status.code(), Some(0), "{said}");
+    assert_eq!(said.matches("may lack the last granted locks").count(), 1, "{said}");
+    let _node = single.start().await;
+    assert!(single.token("new").await > 1 << 40);
+    assert_eq!(lock("first-lock", "other").await, Some(1), "it is still held");
+}
+
 /// Symptom: only a start that failed had the warning, and the next one repeated tokens without it.
 #[tokio::test]
 async fn a_copy_that_was_made_after_a_clean_stop_has_a_warning_until_it_is_used() {

@@ -48,7 +48,7 @@ fn an_older_copy_of_the_recent_commits_is_refused_after_a_clean_stop() {
     for (engine, name) in [
         (LogEngine::Ring, "log.blobs"),
         (LogEngine::Redb, "blobs.redb"),
-        (LogEngine::Sqlite, "blobs.sqlite-wal"),
+        (LogEngine::Sqlite, WAL),
     ] {
         let mut files = Files::new();
         files.engine = Some(engine);
@@ -70,6 +70,8 @@ fn an_older_copy_of_the_recent_commits_is_refused_after_a_clean_stop() {
     }
 }
 
+const WAL: &str = "blobs.sqlite-wal";
+
 /// Changes the content of a file.
 type Damage = fn(&mut Vec<u8>);
 
@@ -85,56 +87,82 @@ fn flip(bytes: &mut [u8], text: &str) {
     bytes[at.expect("the file has the text")] ^= 1;
 }
 
+fn flip_middle(bytes: &mut [u8]) {
+    bytes[bytes.len() / 2] ^= 1;
+}
+
+/// Why a start refuses a directory with this damage after a crash.
+fn refusal_after(engine: LogEngine, name: &str, damage: Damage) -> String {
+    let mut files = Files::crashed(engine);
+    files.change(name, damage);
+    let [first, second] = [(); 2].map(|()| match files.try_open(Purpose::Run).err() {
+        Some(StorageError::Corrupt { reason, .. } | StorageError::LostCommits { reason, .. }) => reason,
+        other => panic!("{name}: {other:?}"),
+    });
+    assert_eq!(first, second, "the first attempt must not change the damage");
+    first
+}
+
 /// Symptom: a lost or damaged file was replaced by an empty or shorter one. Acknowledged entries and votes were gone.
-/// Symptom: redb and SQLite took a damaged last commit for an interrupted one, and a single node repeated its token.
 #[test]
 fn a_lost_file_of_recent_commits_is_refused() {
-    let wal = "blobs.sqlite-wal";
     let flip_quarter = |bytes: &mut Vec<u8>| {
         let quarter = bytes.len() / 4;
         bytes[quarter] ^= 1;
     };
-    let found_by_engine: [(_, _, Damage); 7] = [
+    let cases: [(_, _, Damage); 7] = [
         (LogEngine::Ring, "log.blobs", Vec::clear),
         (LogEngine::Ring, "log.blobs", |bytes| flip_last_entry(bytes)),
         (LogEngine::Redb, "blobs.redb", Vec::clear),
-        (LogEngine::Sqlite, wal, Vec::clear),
-        (LogEngine::Sqlite, wal, flip_quarter),
+        (LogEngine::Sqlite, WAL, Vec::clear),
+        (LogEngine::Sqlite, WAL, flip_quarter),
         // The header, and the first frame.
-        (LogEngine::Sqlite, wal, |bytes| bytes[16] ^= 1),
-        (LogEngine::Sqlite, wal, |bytes| bytes[100] ^= 1),
+        (LogEngine::Sqlite, WAL, |bytes| bytes[16] ^= 1),
+        (LogEngine::Sqlite, WAL, |bytes| bytes[100] ^= 1),
     ];
-    let found_by_receipt: [(_, _, Damage); 3] = [
-        (LogEngine::Redb, "blobs.redb", |bytes| flip_last_entry(bytes)),
-        (LogEngine::Sqlite, wal, |bytes| flip_last_entry(bytes)),
-        (LogEngine::Sqlite, wal, |bytes| bytes.truncate(bytes.len() / 2)),
-    ];
-    for (case, (engine, name, damage)) in found_by_engine.into_iter().chain(found_by_receipt).enumerate() {
-        let needs_receipt = case >= found_by_engine.len();
-        let mut files = Files::crashed(engine);
-        files.change(name, damage);
-        // The first attempt must not hide the damage from the second one.
-        for _ in 0..2 {
-            let error = files.try_open(Purpose::Run).err();
-            let Some(StorageError::Corrupt { reason, .. }) = &error else {
-                panic!("{case}: {error:?}");
-            };
-            assert_eq!(reason.contains("has recorded"), needs_receipt, "{case}: {reason}");
-        }
+    for (engine, name, damage) in cases {
+        let reason = refusal_after(engine, name, damage);
+        assert!(!reason.contains("has recorded"), "this needs no receipt: {reason}");
     }
+}
+
+/// Symptom: redb and SQLite took a damaged last commit for an interrupted one, and a single node repeated its token.
+#[test]
+fn the_receipt_shows_that_the_last_commits_are_lost() {
+    let cases: [(_, _, Damage); 3] = [
+        (LogEngine::Redb, "blobs.redb", |bytes| flip_last_entry(bytes)),
+        (LogEngine::Sqlite, WAL, |bytes| flip_last_entry(bytes)),
+        (LogEngine::Sqlite, WAL, |bytes| bytes.truncate(bytes.len() / 2)),
+    ];
+    for (engine, name, damage) in cases {
+        let reason = refusal_after(engine, name, damage);
+        assert!(reason.contains("blobs.last has recorded"), "{reason}");
+    }
+}
+
+/// Symptom: the refused start had copied the old file into the database, so the right one did not help any more.
+#[test]
+fn a_start_that_refuses_an_old_file_of_sqlite_changes_nothing() {
+    let (mut files, mut old) = (Files::crashed(LogEngine::Sqlite), Vec::new());
+    files.change(WAL, |bytes| old.clone_from(bytes));
+    for index in [6, 7] {
+        commit(&files.open(), index, "x");
+    }
+    let mut database = Vec::new();
+    files.change("blobs.sqlite", |bytes| database.clone_from(bytes));
+    let mut swap = |bytes: &mut Vec<u8>| std::mem::swap(bytes, &mut old);
+    files.change(WAL, &mut swap);
+    assert!(files.try_open(Purpose::Run).is_err());
+    files.change("blobs.sqlite", |bytes| assert!(*bytes == database, "it was changed"));
+    files.change(WAL, swap);
+    assert_eq!(files.open().last_commit.get(), 7);
 }
 
 /// Symptom: after a crash, redb dropped the damaged last commit of `log.redb`. The node had acknowledged that fact, or
 /// had told its peers the number of that start.
 #[test]
 fn a_damaged_last_fact_or_start_is_refused() {
-    let remember = |opened: &Opened| {
-        let (done, finished) = std::sync::mpsc::channel();
-        let done = Box::new(move || done.send(()).unwrap());
-        (opened.remember)(Fact::Refused(LAST.to_owned()), done);
-        finished.recv().unwrap();
-    };
-    let mut after_fact = Files::crashed_after(LogEngine::Ring, remember);
+    let mut after_fact = Files::crashed_after(LogEngine::Ring, remember_refusal);
     after_fact.change("log.redb", |bytes| flip_last_entry(bytes));
     let mut after_start = Files::crashed_after(LogEngine::Ring, |_| ());
     after_start.change("log.redb", |bytes| flip(bytes, "is_running"));
@@ -144,13 +172,31 @@ fn a_damaged_last_fact_or_start_is_refused() {
     }
 }
 
-/// `kapu recover` also compares the rows with the log, and refuses if they contain the lost commit.
+/// Symptom: with redb's commit in two phases, this bit selected the commit before the fact.
+#[test]
+fn the_bit_that_selects_the_last_commit_of_redb_loses_no_fact() {
+    let mut files = Files::crashed_after(LogEngine::Ring, remember_refusal);
+    files.change("log.redb", |bytes| bytes[9] ^= 1);
+    let error = files.try_open(Purpose::Run).err();
+    assert!(matches!(error, Some(StorageError::Refused { .. })), "{error:?}");
+}
+
+/// Stores a fact that contains [`LAST`], and waits until it is durable.
+fn remember_refusal(opened: &Opened) {
+    let (done, finished) = std::sync::mpsc::channel();
+    let done = Box::new(move || done.send(()).unwrap());
+    (opened.remember)(Fact::Refused(LAST.to_owned()), done);
+    finished.recv().unwrap();
+}
+
 #[test]
 fn a_recovery_accepts_that_the_last_commit_is_lost() {
-    for (engine, name) in [(LogEngine::Redb, "blobs.redb"), (LogEngine::Sqlite, "blobs.sqlite-wal")] {
+    for (engine, name) in [(LogEngine::Redb, "blobs.redb"), (LogEngine::Sqlite, WAL)] {
         let mut files = Files::crashed(engine);
         files.change(name, |bytes| flip_last_entry(bytes));
         drop(files.try_open(Purpose::Inspect).unwrap());
+        let found = files.try_open(Purpose::FindLoss).err();
+        assert!(matches!(found, Some(StorageError::LostCommits { .. })), "{found:?}");
         let error = files.try_open(Purpose::RunDespiteRefusal).err().expect(name);
         let numbers = "ends at group commit 4, but blobs.last has recorded 5";
         assert!(error.to_string().contains(numbers), "{error}");
@@ -160,15 +206,16 @@ fn a_recovery_accepts_that_the_last_commit_is_lost() {
 }
 
 /// Symptom: after a crash of a version without receipts, a node dropped the end of this file, and repeated tokens.
+/// Symptom: `kapu recover` refused this damage, too.
 #[test]
-fn damage_in_the_middle_of_the_log_of_sqlite_is_found_without_the_receipt() {
+fn damage_in_the_middle_of_the_log_of_sqlite_stops_a_start_but_no_recovery() {
     let mut files = Files::crashed(LogEngine::Sqlite);
-    files.change("blobs.sqlite-wal", |bytes| {
-        let middle = bytes.len() / 2;
-        bytes[middle] ^= 1;
-    });
+    files.change(WAL, |bytes| flip_middle(bytes));
+    drop(files.try_open(Purpose::Inspect).unwrap());
     let error = files.try_open(Purpose::Run).err().expect("it is refused");
     assert!(error.to_string().contains("damaged after frame"), "{error}");
+    drop(files.try_open(Purpose::Recover).unwrap());
+    assert!((1..4).contains(&files.open().last_commit.get()));
 }
 
 /// Symptom: without its receipt, a node accepted a damaged log, and repeated a token.
@@ -181,7 +228,7 @@ fn the_receipt_is_needed_after_a_crash_and_can_be_put_back() {
         files.change("blobs.last", damage);
         let error = files.try_open(Purpose::Run).err().expect("it is refused");
         let says = |words| error.to_string().contains(words);
-        assert!(says("blobs.last is corrupt") && says("try `kapu recover`"), "{error}");
+        assert!(says("blobs.last is corrupt") && says("run `kapu recover"), "{error}");
         files.change("blobs.last", |bytes| *bytes = intact);
         assert_eq!(files.open().last_commit.get(), 5);
         // After a clean stop, as in a directory of an earlier version.

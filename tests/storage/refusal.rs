@@ -421,7 +421,7 @@ fn a_file_that_was_lost_is_not_replaced_by_an_empty_one() {
     std::fs::remove_file(directory.path().join("state.redb")).unwrap();
     let message = refused(directory.path(), &identity(2));
     assert!(
-        message.contains("state.redb is corrupt: it is empty, but according to log.redb it was written"),
+        message.contains("state.redb is corrupt: it was missing or empty, but according to log.redb it was written"),
         "{message}"
     );
 
@@ -492,17 +492,24 @@ fn read_all(path: &Path) -> Vec<u8> {
 
 /// Flips the bits of a closed file one after another, and calls `check` whenever the directory can still be opened.
 fn flip_bits(directory: &Path, file: &str, check: impl Fn(&Opened)) {
-    let path = directory.join(file);
-    let intact = read_all(&path);
+    let files = ["log.redb", "log.blobs", "state.redb"].map(|name| (name, read_all(&directory.join(name))));
+    let write = |name, bytes: &[u8]| {
+        let mut file = std::fs::File::create(directory.join(name)).unwrap();
+        std::io::Write::write_all(&mut file, bytes).unwrap();
+    };
+    let intact = read_all(&directory.join(file));
     let mut rng = StdRng::seed_from_u64(1);
-    let used: Vec<usize> = (0..intact.len()).filter(|&at| intact[at] != 0).collect();
+    // A debug build of redb fills new pages with 0xFF.
+    let used: Vec<usize> = (0..intact.len())
+        .filter(|&at| ![0, 0xFF].contains(&intact[at]))
+        .collect();
     let mut refusals = 0;
     for _ in 0..60 {
         let bit = used[rng.random_range(0..used.len())] * 8 + rng.random_range(0..8);
         println!("bit {bit}");
         let mut damaged = intact.clone();
         damaged[bit / 8] ^= 1 << (bit % 8);
-        std::io::Write::write_all(&mut std::fs::File::create(&path).unwrap(), &damaged).unwrap();
+        write(file, &damaged);
         match open(directory, &identity(2)) {
             Ok(opened) => {
                 check(&opened);
@@ -513,6 +520,8 @@ fn flip_bits(directory: &Path, file: &str, check: impl Fn(&Opened)) {
                 assert!(error.to_string().contains(file), "{error}");
             }
         }
+        // A start changes all files. The next one would refuse the flipped file for its age.
+        files.iter().for_each(|(name, bytes)| write(name, bytes));
     }
     assert!(
         refusals > 2,

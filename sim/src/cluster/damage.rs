@@ -96,6 +96,10 @@ pub struct EventCounts {
     pub refused: u64,
     /// Processes that refused the disk of another node.
     pub mismatched: u64,
+    /// Copies of a disk with a flipped bit in the last writes that were refused.
+    pub flips_refused: u64,
+    /// Such copies that have lost nothing.
+    pub flips_harmless: u64,
     /// Faults that were skipped because the cluster could not tolerate them at that time, or because they had no
     /// effect.
     pub skipped: u64,

@@ -47,11 +47,16 @@ impl Cluster {
 
     /// Opens a copy of the durable content of a disk.
     pub(super) fn open_durable(&self, node: u64) -> Result<storage::Opened, storage::StorageError> {
-        self.open_copy(node, &self.disk_state(node).durable_copy())
+        self.open_copy(node, &self.disk_state(node).durable_copy(), storage::Options::default())
     }
 
     /// Opens a copy of the disk of `node`.
-    pub(super) fn open_copy(&self, node: u64, copy: &DiskState) -> Result<storage::Opened, storage::StorageError> {
+    pub(super) fn open_copy(
+        &self,
+        node: u64,
+        copy: &DiskState,
+        options: storage::Options,
+    ) -> Result<storage::Opened, storage::StorageError> {
         let machine = self.machine(node);
         let env = Env {
             clock: Arc::new(SimClock::new(std::time::Duration::ZERO, 0)),
@@ -61,7 +66,7 @@ impl Cluster {
             event_loops: 1,
             seed: 0,
         };
-        storage::open(&env, &self.identity(node), Arc::new(|_| {}))
+        storage::open_with(&env, &self.identity(node), Arc::new(|_| {}), options)
     }
 
     fn read_disk(&self, node: u64) -> Result<Vec<DurableReplica>, storage::StorageError> {

@@ -1,13 +1,13 @@
 //! Damage to the last writes before a power failure.
 //!
 //! It looks like an interrupted write, so a store may drop an acknowledged write without an error. The fault `rot`
-//! spares these writes, because it cannot know whether they were acknowledged. At the end of a run, they all are. So
-//! copies of one disk are damaged then. The storage must refuse each copy, or must have lost nothing.
+//! spares these writes, because it cannot know whether they were acknowledged. At the end of a run, all writes are
+//! acknowledged, so copies of one disk are damaged then. Each copy must be refused, or must have lost nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kapu::raft::{HardState, Position};
-use kapu::storage::{Opened, Origin, PeerLife, StorageError};
+use kapu::storage::{Opened, Options, Origin, PeerLife, StorageError};
 use kapu::types::{NodeId, PartitionId};
 
 use super::Cluster;
@@ -19,6 +19,7 @@ struct Promises {
     commits: u64,
     origin: Origin,
     peers: BTreeMap<NodeId, PeerLife>,
+    doubts: BTreeSet<NodeId>,
     logs: Vec<(HardState, Position)>,
 }
 
@@ -31,6 +32,7 @@ impl Promises {
             commits: opened.last_commit.get(),
             origin: opened.origin,
             peers: opened.peers,
+            doubts: opened.doubts,
         })
     }
 }
@@ -38,9 +40,15 @@ impl Promises {
 impl Cluster {
     /// Flips a bit in the last writes to each file of a healthy node, one file at a time. The power must be off.
     pub fn check_last_writes(&self) {
+        // Usually node 1, the only one that may use redb.
         let Some(node) = self.healthy().next() else { return };
         let (disk_state, options) = (self.disk_state(node), &self.0.options);
-        let read = |copy| Promises::of(self.open_copy(node, &copy)?, options.partitions);
+        // By now the rows have all entries, and would show their loss. Under load, they are seconds behind.
+        let without_rows = Options {
+            checks_marks: false,
+            ..Options::default()
+        };
+        let read = |copy| Promises::of(self.open_copy(node, &copy, without_rows)?, options.partitions);
         // `Self::durable` reports a disk that cannot be read.
         let Ok(intact) = read(disk_state.durable_copy()) else {
             return;
@@ -52,7 +60,8 @@ impl Cluster {
                         format!("damage to the last write of {file} goes unnoticed: {intact:?} became {found:?}");
                     self.report_failure(node, what);
                 }
-                Ok(_) | Err(_) => {}
+                Ok(_) => self.count_event(|events| events.flips_harmless += 1),
+                Err(_) => self.count_event(|events| events.flips_refused += 1),
             }
         }
     }

@@ -47,7 +47,7 @@ pub(super) enum Cause {
 impl Cause {
     const fn of_storage(error: &StorageError) -> Self {
         match error {
-            StorageError::Corrupt { .. } => Self::Corrupt,
+            StorageError::Corrupt { .. } | StorageError::LostCommits { .. } => Self::Corrupt,
             StorageError::Mismatch { .. } | StorageError::Newer { .. } => Self::Mismatch,
             StorageError::Refused { .. } | StorageError::Copied { .. } => Self::Refused,
             StorageError::InUse { .. } | StorageError::Io { .. } => Self::Storage,

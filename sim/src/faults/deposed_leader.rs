@@ -102,7 +102,7 @@ impl DeposedLeader {
         }
     }
 
-    /// Waits until another leader has led for a while. The old one is cut off.
+    /// Waits until another leader has led for a while. The caller must cut the links of `old` first.
     async fn depose(&self, injector: &Injector, (old, term): Leadership) {
         let cluster = &injector.cluster;
         let another = || leader(cluster, self.partition).is_some_and(|(_, later)| later > term);

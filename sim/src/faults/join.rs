@@ -58,14 +58,17 @@ async fn lose_leader(injector: &Injector) {
     })
     .await;
     let Some(learner) = found else { return };
-    let (links, ways) = (cluster.links(), injector.from_peers(learner.node));
-    ways.iter().for_each(|(from, to)| links.cut(*from, *to));
-    let has_vote = wait_until(CUT_MAX, || has_vote(cluster, &learner)).await;
-    if has_vote && cluster.is_fully_replicated() && cluster.register(|register| register.lose_machine(learner.leader)) {
-        cluster.crash(learner.leader);
-        cluster.count_lost_leader();
-    }
-    ways.iter().for_each(|(from, to)| links.restore(*from, *to));
+    let lose_leader = async {
+        let has_vote = wait_until(CUT_MAX, || has_vote(cluster, &learner)).await;
+        let lose = || cluster.register(|register| register.lose_machine(learner.leader));
+        if has_vote && cluster.is_fully_replicated() && lose() {
+            cluster.crash(learner.leader);
+            cluster.count_lost_leader();
+        }
+    };
+    injector
+        .cut_during(injector.from_peers(learner.node), lose_leader)
+        .await;
 }
 
 /// The joining node, once it has received entries from a leader and is about to become a voter.

@@ -71,14 +71,15 @@ impl RollBack {
 
     /// Starts the node several times while it is cut off from its peers.
     async fn start_isolated(&self, injector: &Injector) {
-        let (cluster, ways) = (&injector.cluster, injector.around(self.node));
-        ways.iter().for_each(|(from, to)| cluster.links().cut(*from, *to));
-        for _ in 0..self.isolated_starts {
-            cluster.start(self.node);
-            wait_until(RECORD_MAX, || cluster.starts(self.node).is_some()).await;
-            cluster.crash(self.node);
-        }
-        ways.iter().for_each(|(from, to)| cluster.links().restore(*from, *to));
+        let cluster = &injector.cluster;
+        let starts = async {
+            for _ in 0..self.isolated_starts {
+                cluster.start(self.node);
+                wait_until(RECORD_MAX, || cluster.starts(self.node).is_some()).await;
+                cluster.crash(self.node);
+            }
+        };
+        injector.cut_during(injector.around(self.node), starts).await;
     }
 }
 

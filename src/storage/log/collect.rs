@@ -105,7 +105,8 @@ impl Collector {
             cut,
         }
         .run(&file.indexes(), &self.saved)?;
-        file.database().commit(transaction)?;
+        // Without this commit, a start reads the old blobs again, or fails if they are gone.
+        file.database().commit_with_one_sync(transaction)?;
         let mut indexes = file.indexes_mut();
         file.blobs().remove_below(cut);
         for (index, saved) in indexes.iter_mut().zip(&mut self.saved) {

@@ -44,7 +44,7 @@ impl FactWriter {
 
     /// Stores facts with one commit, in the order in which they arrived.
     async fn store(&self, facts: Vec<(Fact, Completion)>) -> Result<(), StorageError> {
-        // Once for each phase of the commit.
+        // This commit has two syncs.
         self.disk.pace().await;
         self.disk.pace().await;
         self.file.remember(facts.iter().map(|(fact, _)| fact))?;

@@ -10,7 +10,7 @@ use crate::storage::redb::database::NamedDatabase;
 use crate::storage::redb::log_file::{LogFile, lost_log};
 use crate::storage::redb::meta::Meta;
 use crate::storage::redb::{LOG_FILE, STATE_FILE, state_file};
-use crate::storage::{Loaded, PUT_BACK, StorageError};
+use crate::storage::{Loaded, StorageError};
 use crate::types::PartitionId;
 
 /// Checks that a new log does not replace one that was lost. Its file is always created before those of the engines.
@@ -29,8 +29,7 @@ pub(super) fn check_no_engine(env: &Env, meta: &Meta<'_>) -> Result<(), StorageE
 pub(super) fn check_epoch(log: &NamedDatabase, blobs: &dyn Blobs, starts: u64) -> Result<(), StorageError> {
     let epoch = blobs.last_epoch();
     if epoch < starts {
-        let reason =
-            format!("it is missing, empty or too old, but according to {LOG_FILE} it was written before. {PUT_BACK}");
+        let reason = format!("it is missing, empty or too old, but according to {LOG_FILE} it was written before");
         return Err(StorageError::corrupt(blobs.file(), reason));
     }
     if epoch > starts + 1 {
@@ -52,20 +51,16 @@ pub(super) fn check_commits(blobs: &dyn Blobs, file: &str, recorded: u64) -> Res
     Ok(())
 }
 
-/// Checks that the engine has not dropped a commit that was durable. A recovery only warns: it expects that the last
-/// entries are missing, and skips their tokens.
-pub(super) fn check_receipt(blobs: &dyn Blobs, receipt: &Receipt, purpose: Purpose) -> Result<(), StorageError> {
+/// Checks that the engine has not dropped a commit that was durable.
+pub(super) fn check_receipt(blobs: &dyn Blobs, receipt: &Receipt) -> Result<(), StorageError> {
     let checked = receipt.read().and_then(|last| check_commits(blobs, RECEIPT_FILE, last));
+    checked.map_err(StorageError::of_last_commits)
+}
+
+/// Ignores the loss of the last commits in a recovery, which expects such a loss and skips their tokens.
+pub(super) fn allow_loss_in_recovery(checked: Result<(), StorageError>, purpose: Purpose) -> Result<(), StorageError> {
     match (checked, purpose) {
-        (Err(StorageError::Corrupt { file, reason }), Purpose::Inspect | Purpose::Recover) => {
-            tracing::warn!("this data directory may lack acknowledged locks; {file}: {reason}");
-            Ok(())
-        }
-        (Err(StorageError::Corrupt { file, reason }), _) => {
-            let advice =
-                "Before you empty the directory of the only node, try `kapu recover`: it keeps the locks that are left";
-            Err(StorageError::corrupt(&file, format!("{reason}. {advice}")))
-        }
+        (Err(StorageError::LostCommits { .. }), Purpose::Inspect | Purpose::Recover) => Ok(()),
         (checked, _) => checked,
     }
 }
@@ -76,7 +71,7 @@ pub(super) fn check_copy(env: &Env, purpose: Purpose) -> Result<(), StorageError
         Purpose::Run => Err(StorageError::Copied {
             directory: env.disk.location(),
         }),
-        Purpose::Inspect | Purpose::RunOnCopy | Purpose::Recover => Ok(()),
+        Purpose::Inspect | Purpose::FindLoss | Purpose::RunOnCopy | Purpose::Recover => Ok(()),
         Purpose::RunDespiteRefusal => {
             tracing::warn!(
                 "this data directory is a copy that may lack the latest locks; it is used because of --ignore-refusal"
@@ -87,10 +82,11 @@ pub(super) fn check_copy(env: &Env, purpose: Purpose) -> Result<(), StorageError
 }
 
 /// Checks that the rows of each partition fit its log.
-pub(super) fn check_marks(log: &LogFile, state: &NamedDatabase) -> Result<(), StorageError> {
+pub(super) fn check_marks(log: &LogFile, state: &NamedDatabase, purpose: Purpose) -> Result<(), StorageError> {
     for (partition, index) in (0..).map(PartitionId).zip(log.indexes().iter()) {
         let loaded = state_file::read_mark(state, partition)?;
-        fit_log(partition, (index.recovered().log, log.blobs().file()), &loaded)?;
+        let checked = fit_log(partition, (index.recovered().log, log.blobs().file()), &loaded);
+        allow_loss_in_recovery(checked.map(drop), purpose)?;
     }
     Ok(())
 }
@@ -109,11 +105,11 @@ pub fn fit_log(
     let applied = loaded.mark.applied.index;
     let (first, last) = (log.base.index.next(), log.last.index);
     let reason = format!(
-        "{STATE_FILE} contains partition {partition} up to entry {applied}, but the log has the entries {first} to {last}. {PUT_BACK}"
+        "{STATE_FILE} contains partition {partition} up to entry {applied}, but the log has the entries {first} to {last}"
     );
     match applied {
         _ if applied < log.base.index => Err(StorageError::corrupt(STATE_FILE, reason)),
-        _ if applied > last => Err(StorageError::corrupt(log_file, reason)),
+        _ if applied > last => Err(StorageError::corrupt(log_file, reason).of_last_commits()),
         _ => Ok(log),
     }
 }

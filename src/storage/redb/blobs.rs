@@ -1,6 +1,7 @@
 //! The log engine `redb`: the recent group commits are rows of their own database.
 //!
-//! Removed rows are deleted together with the next write, so a removal costs no commit.
+//! Removed rows are deleted together with the next write, so a removal costs no commit. Each commit has one
+//! sync: the receipt or the epoch shows if redb has dropped it.
 
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -65,7 +66,7 @@ impl RedbBlobs {
                 }
             }
         }
-        database.commit(transaction)?;
+        database.commit_with_one_sync(transaction)?;
         let state = State { stored_from, seqs };
         Ok(Self {
             database,
@@ -98,7 +99,7 @@ impl Blobs for RedbBlobs {
                 .insert((), (self.storage_id.0, epoch))
                 .map_err(|error| self.database.error(error))?;
         }
-        self.database.commit(transaction)
+        self.database.commit_with_one_sync(transaction)
     }
 
     fn seqs(&self) -> Range<u64> {
@@ -118,7 +119,7 @@ impl Blobs for RedbBlobs {
             }
             blobs.insert(seq, blob).map_err(|error| self.database.error(error))?;
         }
-        self.database.commit(transaction)?;
+        self.database.commit_with_one_sync(transaction)?;
         let mut state = self.lock();
         state.stored_from = seqs.start;
         state.seqs.end = seq + 1;

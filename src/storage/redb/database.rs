@@ -1,7 +1,8 @@
 //! One redb database: opening, closing, and the conversion of errors.
 //!
 //! All files use the same options: an explicit page cache, an integrity check of all pages at the start, default
-//! durability, and no savepoints. Damage is reported as an error, with one exception: see [`NamedDatabase::commit`].
+//! durability, and no savepoints. Damage is reported as an error, with one exception: see
+//! [`NamedDatabase::commit_with_one_sync`].
 
 use std::io;
 use std::sync::{Mutex, PoisonError};
@@ -63,23 +64,25 @@ impl NamedDatabase {
         self.database.begin_write().map_err(|error| self.error(error))
     }
 
-    /// Makes a transaction durable, with one sync. If it is the last one before a crash, and is then damaged, redb
-    /// takes it for an incomplete write, and drops it without an error. So use this only if a start notices that loss
-    /// in another file, or if the loss is harmless.
+    /// Makes a transaction durable. An empty commit follows it, so redb can only drop that one, and reports damage to
+    /// this one. redb's commit in two phases also needs two syncs, but then one bit without a checksum decides which
+    /// commit counts.
     ///
     /// # Errors
     /// [`StorageError`]. The state of the file is unknown then, and the commit must not be retried.
     pub fn commit(&self, transaction: WriteTransaction) -> Result<(), StorageError> {
-        transaction.commit().map_err(|error| self.error(error))
+        self.commit_with_one_sync(transaction)?;
+        self.commit_with_one_sync(self.begin_write()?)
     }
 
-    /// Makes a transaction durable with two syncs. The second one records that it is complete, so damage is an error.
+    /// Makes a transaction durable in half the time. If it is the last one before a crash, and is then damaged, redb
+    /// takes it for an incomplete write, and drops it without an error. So use this only if a start notices that loss
+    /// in another file, or if the loss is harmless.
     ///
     /// # Errors
     /// As [`Self::commit`].
-    pub fn commit_in_two_phases(&self, mut transaction: WriteTransaction) -> Result<(), StorageError> {
-        transaction.set_two_phase_commit(true);
-        self.commit(transaction)
+    pub fn commit_with_one_sync(&self, transaction: WriteTransaction) -> Result<(), StorageError> {
+        transaction.commit().map_err(|error| self.error(error))
     }
 
     /// A consistent view of the last commit.

@@ -17,7 +17,8 @@ const FILE_CREATED: &str = "file_created";
 const LAST_BLOB_OF_COPY: &str = "last_blob_of_copy";
 /// Exists from a start until a clean stop.
 const IS_RUNNING: &str = "is_running";
-/// The number of a start that writes receipts, until its clean stop. Earlier versions start without changing it.
+/// The number of a start that writes receipts, until its clean stop. Versions without receipts leave this row
+/// unchanged, so it counts only if it is the number of the last start.
 const RECEIPT_OF: &str = "receipt_of";
 /// Only earlier versions store this, when they refuse a copy. They also store its time of creation.
 const IS_COPY: &str = "is_copy";
@@ -47,7 +48,7 @@ impl<'t> LastRun<'t> {
     }
 
     /// Whether the run `start` wrote receipts, and did not stop cleanly. Then only the receipt knows its last blob.
-    pub fn has_receipt(&self, start: u64) -> Result<bool, StorageError> {
+    pub fn crashed_with_receipt(&self, start: u64) -> Result<bool, StorageError> {
         Ok(self.get(RECEIPT_OF)? == Some(start))
     }
 

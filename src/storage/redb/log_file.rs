@@ -121,7 +121,7 @@ impl LogFile {
 
     /// Whether each blob is followed by a receipt.
     #[must_use]
-    pub const fn has_receipt(&self) -> bool {
+    pub const fn writes_receipts(&self) -> bool {
         self.receipt.is_some()
     }
 
@@ -139,7 +139,8 @@ impl LogFile {
         }
         let transaction = self.database.begin_write()?;
         LastRun::open(&self.database, &transaction)?.stop(self.blobs.seqs().end - 1)?;
-        self.database.commit(transaction)
+        // Without this commit, the next start makes the checks for a crash.
+        self.database.commit_with_one_sync(transaction)
     }
 
     /// Stores the first blob that is still needed.
@@ -222,7 +223,7 @@ impl LogFile {
                 }
             }
         }
-        self.database.commit_in_two_phases(transaction)
+        self.database.commit(transaction)
     }
 
     /// Makes the writes of a durable blob visible to readers.

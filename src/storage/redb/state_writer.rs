@@ -119,7 +119,8 @@ impl Writer {
                 Job::Install(write) => apply.install(write).map(|()| true),
             }?;
         }
-        self.database.commit(transaction)
+        // Without this commit, a start applies its entries again, or fails if they are gone.
+        self.database.commit_with_one_sync(transaction)
     }
 }
 

@@ -102,15 +102,14 @@ impl FileState {
         rotten
     }
 
-    /// A copy of the durable content with one flipped bit in what the last two syncs wrote. The first sector is left
-    /// out: there redb has a flag without a checksum, which selects the last commit or the one before.
+    /// A copy of the durable content with one flipped bit in what the last two syncs wrote.
     pub fn copy_with_last_write_flipped(&self, rng: &mut StdRng) -> Option<Self> {
         let written = self
             .fresh
             .iter()
             .flatten()
             .flat_map(|&(from, length)| from..from + length);
-        let is_used = |at: &usize| *at >= SECTOR && self.durable.get(*at).is_some_and(|byte| *byte != 0);
+        let is_used = |at: &usize| self.durable.get(*at).is_some_and(|byte| *byte != 0);
         let at = *written.filter(is_used).collect::<Vec<_>>().choose(rng)?;
         let mut bytes = self.durable.clone();
         bytes[at] ^= 1 << rng.random_range(0..u8::BITS);

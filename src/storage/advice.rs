@@ -1,0 +1,46 @@
+//! Texts for operators: what to do with a data directory that cannot be used.
+
+use crate::types::NodeId;
+
+/// For `node`, whose directory the cluster refuses. `address` is the client address of another member.
+pub fn refused(node: NodeId, address: &str) -> String {
+    let steps = steps_to_replace(&node.to_string(), address);
+    format!("{WITHOUT_REPLICAS}. In other clusters, replace the node: {steps}")
+}
+
+/// For a directory that is damaged, or contradicts the leader.
+pub fn unusable() -> String {
+    cases(
+        "its locks are lost. Use `kapu restore` if you have a backup. Otherwise wait until all leases have ended, and start the node with an empty \
+         data directory and `--first-token N`. For N, add 10^12 to the highest token that your clients have seen",
+    )
+}
+
+/// For a directory that lacks only its last commits.
+pub fn recoverable() -> String {
+    cases(
+        "run `kapu recover --data-dir DIR --pause TIME`, where TIME is your longest lease. It keeps the locks that are left",
+    )
+}
+
+/// One line for each case.
+fn cases(for_only_node: &str) -> String {
+    format!(
+        "What to do:\n\
+         - If a file of the data directory was moved or replaced, put it back. Overwrite the new file that kapu may have created in its place.\n\
+         - Otherwise, if this is the only node, {for_only_node}.\n\
+         - {WITHOUT_REPLICAS}.\n\
+         - In other clusters, replace the node: {}. ID is the id of this node, and ADDR the client address of another one",
+        steps_to_replace("ID", "ADDR")
+    )
+}
+
+const WITHOUT_REPLICAS: &str = "With several nodes and --replication 1, do not replace the node; see \"An only voter is refused\" in OPERATIONS.md";
+
+fn steps_to_replace(node: &str, address: &str) -> String {
+    format!(
+        "start a new one with an empty data directory and another peer address, using `kapu serve --join {address} --data-dir DIR \
+         --listen CLIENT_ADDR --peer-listen PEER_ADDR`, wait until `kapu node list --endpoints {address}` shows that it is up to date. If \
+         that shows `no reply` for node {node}, remove it: `kapu node remove {node} --endpoints {address}`"
+    )
+}
