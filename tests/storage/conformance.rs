@@ -87,18 +87,11 @@ fn flip(bytes: &mut [u8], text: &str) {
     bytes[at.expect("the file has the text")] ^= 1;
 }
 
-fn flip_middle(bytes: &mut [u8]) {
-    bytes[bytes.len() / 2] ^= 1;
-}
-
-/// Why a start refuses a directory with this damage after a crash.
-fn refusal_after(engine: LogEngine, name: &str, damage: Damage) -> String {
+/// The error of a start on a directory with this damage after a crash.
+fn refusal_after(engine: LogEngine, name: &str, damage: Damage) -> StorageError {
     let mut files = Files::crashed(engine);
     files.change(name, damage);
-    let [first, second] = [(); 2].map(|()| match files.try_open(Purpose::Run).err() {
-        Some(StorageError::Corrupt { reason, .. } | StorageError::LostCommits { reason, .. }) => reason,
-        other => panic!("{name}: {other:?}"),
-    });
+    let [first, second] = [(); 2].map(|()| files.try_open(Purpose::Run).err().expect(name));
     assert_eq!(first, second, "the first attempt must not change the damage");
     first
 }
@@ -106,23 +99,37 @@ fn refusal_after(engine: LogEngine, name: &str, damage: Damage) -> String {
 /// Symptom: a lost or damaged file was replaced by an empty or shorter one. Acknowledged entries and votes were gone.
 #[test]
 fn a_lost_file_of_recent_commits_is_refused() {
-    let flip_quarter = |bytes: &mut Vec<u8>| {
-        let quarter = bytes.len() / 4;
-        bytes[quarter] ^= 1;
-    };
-    let cases: [(_, _, Damage); 7] = [
+    let cases: [(_, _, Damage); 4] = [
         (LogEngine::Ring, "log.blobs", Vec::clear),
         (LogEngine::Ring, "log.blobs", |bytes| flip_last_entry(bytes)),
         (LogEngine::Redb, "blobs.redb", Vec::clear),
         (LogEngine::Sqlite, WAL, Vec::clear),
-        (LogEngine::Sqlite, WAL, flip_quarter),
-        // The header, and the first frame.
-        (LogEngine::Sqlite, WAL, |bytes| bytes[16] ^= 1),
-        (LogEngine::Sqlite, WAL, |bytes| bytes[100] ^= 1),
     ];
     for (engine, name, damage) in cases {
-        let reason = refusal_after(engine, name, damage);
-        assert!(!reason.contains("has recorded"), "this needs no receipt: {reason}");
+        let error = refusal_after(engine, name, damage);
+        assert!(matches!(error, StorageError::Corrupt { .. }), "{error:?}");
+        assert!(
+            !error.to_string().contains("has recorded"),
+            "this needs no receipt: {error}"
+        );
+    }
+}
+
+#[test]
+fn early_damage_in_the_log_of_sqlite_is_found_without_the_receipt() {
+    let flip_quarter = |bytes: &mut Vec<u8>| {
+        let quarter = bytes.len() / 4;
+        bytes[quarter] ^= 1;
+    };
+    // The last two are in the header, and in the first frame.
+    let cases: [Damage; 3] = [flip_quarter, |bytes| bytes[16] ^= 1, |bytes| bytes[100] ^= 1];
+    for damage in cases {
+        let error = refusal_after(LogEngine::Sqlite, WAL, damage);
+        assert!(matches!(error, StorageError::LostCommits { .. }), "{error:?}");
+        assert!(
+            !error.to_string().contains("has recorded"),
+            "this needs no receipt: {error}"
+        );
     }
 }
 
@@ -135,8 +142,9 @@ fn the_receipt_shows_that_the_last_commits_are_lost() {
         (LogEngine::Sqlite, WAL, |bytes| bytes.truncate(bytes.len() / 2)),
     ];
     for (engine, name, damage) in cases {
-        let reason = refusal_after(engine, name, damage);
-        assert!(reason.contains("blobs.last has recorded"), "{reason}");
+        let error = refusal_after(engine, name, damage);
+        assert!(matches!(error, StorageError::LostCommits { .. }), "{error:?}");
+        assert!(error.to_string().contains("blobs.last has recorded"), "{error}");
     }
 }
 
@@ -210,7 +218,10 @@ fn a_recovery_accepts_that_the_last_commit_is_lost() {
 #[test]
 fn damage_in_the_middle_of_the_log_of_sqlite_stops_a_start_but_no_recovery() {
     let mut files = Files::crashed(LogEngine::Sqlite);
-    files.change(WAL, |bytes| flip_middle(bytes));
+    files.change(WAL, |bytes| {
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+    });
     drop(files.try_open(Purpose::Inspect).unwrap());
     let error = files.try_open(Purpose::Run).err().expect("it is refused");
     assert!(error.to_string().contains("damaged after frame"), "{error}");
