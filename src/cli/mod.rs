@@ -179,10 +179,11 @@ A flag overrides its KAPU_* variable, which overrides --config, which overrides 
 
 Changes that only the lost nodes had stored are lost: some of the last grants and releases.
 Clients may still hold locks that are missing here. So the next fencing token is greater by at
-least 2^40, and no locks are granted during --pause. Set --pause to at least your longest --ttl.
+least 2^40, and no locks are granted during --pause. Set --pause to at least your longest --ttl
+plus your longest lock delay.
 If a majority of the nodes can be started again, do that instead: then nothing is lost.
 
-This also repairs a single node that has lost its last commits. `kapu serve` says when it can."
+Also use this for a damaged single node, if the error of `kapu serve` recommends it."
     )]
     Recover(recover::RecoverArgs),
     /// Copy the locks of a running cluster into a file

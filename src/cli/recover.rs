@@ -70,7 +70,7 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
         ));
     }
     note(format_args!(
-        "the new cluster grants no locks for {:?} (--pause). That must cover your longest lease, or a lock can have two holders",
+        "the new cluster grants no locks for {:?} (--pause). That must cover your longest lease plus lock delay, or a lock can have two holders",
         args.pause
     ));
     if !args.yes && !confirmed()? {

@@ -11,7 +11,7 @@ pub fn refused(node: NodeId, address: &str) -> String {
 /// For a directory that is damaged, or contradicts the leader.
 pub fn unusable() -> String {
     cases(
-        "its locks are lost. Use `kapu restore` if you have a backup. Otherwise wait until all leases have ended, and start the node with an empty \
+        "its locks are lost. Use `kapu restore` if you have a backup. Otherwise wait until all leases and lock delays have ended, and start the node with an empty \
          data directory and `--first-token N`. For N, add 10^12 to the highest token that your clients have seen",
     )
 }
@@ -19,7 +19,7 @@ pub fn unusable() -> String {
 /// For a directory that lacks only its last commits.
 pub fn recoverable() -> String {
     cases(
-        "run `kapu recover --data-dir DIR --pause TIME`, where TIME is your longest lease. It keeps the locks that are left",
+        "run `kapu recover --data-dir DIR --pause TIME`, where TIME is your longest lease plus lock delay. It keeps the locks that are left",
     )
 }
 
