@@ -17,6 +17,7 @@ use crate::raft::Position;
 use crate::security::Credentials;
 use crate::service;
 use crate::storage::Home;
+use crate::storage::advice::FIRST_TOKEN;
 use crate::types::{FencingToken, PartitionId};
 
 /// Arguments of `kapu recover`.
@@ -31,7 +32,8 @@ pub struct RecoverArgs {
     /// End the pause of an earlier recovery; otherwise the longer pause counts
     #[arg(long)]
     end_pause: bool,
-    /// Needed if this node lacks some partitions, whose locks are then lost: a number above all tokens granted so far
+    /// A number above all tokens granted so far. Needed if this node lacks some partitions, whose locks are then lost,
+    /// or may have lost the --first-token of a start
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(2..=limits::FIRST_TOKEN_MAX))]
     first_token: Option<u64>,
     /// Do not ask for confirmation
@@ -66,7 +68,8 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     note(warning(&home, &last_entries(&env).await.map_err(refuse)?));
     if let Some(reason) = lost_commits(&env).await.map_err(refuse)? {
         note(format_args!(
-            "this data directory is damaged, and may lack the last granted locks; {reason}"
+            "this data directory is damaged, and may lack the last granted locks; {reason}. If a file was moved or replaced, cancel, and \
+             put the original back"
         ));
     }
     note(format_args!(
@@ -124,6 +127,7 @@ fn warning(home: &Home, last: &[(PartitionId, Option<Position>)]) -> String {
          command there, and do not confirm. For each partition, the higher term is newer; if the terms are equal, the higher index. Recover the node \
          that is newest in all partitions. If there is none, each choice loses locks.\n\
          - Locks that were stored only on the other nodes are lost, and locks that were released there may be held again.\n\
+         - If a node was started with --first-token, this data directory may not know those tokens. Then run this command with {FIRST_TOKEN}.\n\
          - The other nodes must never start again: delete their data directories. If a majority of the nodes can be started, start them instead.\n\
          - Do this on one node only.",
         node = home.node_id,

@@ -383,12 +383,8 @@ impl Gate {
 
     /// Stops this node, also at later starts. `refusal` is one of those of the majority.
     fn retire(&self, refusal: &Refusal) {
-        let (own, address) = (self.0.own, &refusal.client_address);
-        let words = advice::refused(own, address);
-        let words = format!(
-            "{refusal}; a majority of the voters refuses this data directory. If `kapu node list --endpoints {address}` shows that node {own} is \
-             live, this data directory is a copy: delete it, and do not remove the node. Otherwise: {words}"
-        );
+        let advice = advice::refused_or_copied(self.0.own, &refusal.client_address);
+        let words = format!("{refusal}; a majority of the voters refuses this data directory. {advice}");
         (self.0.remember)(Fact::Refused(words.clone()), Box::new(|| ()));
         (self.0.on_end)(End::Refused(words));
     }

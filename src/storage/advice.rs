@@ -2,6 +2,18 @@
 
 use crate::types::NodeId;
 
+/// The flag that keeps tokens rising, and its value.
+pub const FIRST_TOKEN: &str = "`--first-token N`. For N, add 10^12 to the highest token that your clients have seen";
+
+/// For a directory that a majority refuses, although it may be a copy of one that is in use.
+pub fn refused_or_copied(node: NodeId, address: &str) -> String {
+    let steps = steps_to_replace(&node.to_string(), address);
+    format!(
+        "{WITHOUT_REPLICAS}. In other clusters, run `kapu node list --endpoints {address}`. If it lists node {node} without `no reply`, that node runs \
+         elsewhere, and this data directory is a copy: delete it, and do not remove the node. Otherwise replace the node: {steps}"
+    )
+}
+
 /// For `node`, whose directory the cluster refuses. `address` is the client address of another member.
 pub fn refused(node: NodeId, address: &str) -> String {
     let steps = steps_to_replace(&node.to_string(), address);
@@ -10,17 +22,18 @@ pub fn refused(node: NodeId, address: &str) -> String {
 
 /// For a directory that is damaged, or contradicts the leader.
 pub fn unusable() -> String {
-    cases(
+    cases(&format!(
         "its locks are lost. Use `kapu restore` if you have a backup. Otherwise wait until all leases and lock delays have ended, and start the node with an empty \
-         data directory and `--first-token N`. For N, add 10^12 to the highest token that your clients have seen",
-    )
+         data directory and {FIRST_TOKEN}"
+    ))
 }
 
 /// For a directory that lacks only its last commits.
 pub fn recoverable() -> String {
-    cases(
-        "run `kapu recover --data-dir DIR --pause TIME`, where TIME is your longest lease plus lock delay. It keeps the locks that are left",
-    )
+    cases(&format!(
+        "run `kapu recover --data-dir DIR --pause TIME`, where TIME is your longest lease plus lock delay. It keeps the locks that are left. If the node was last \
+         started with --first-token, also give {FIRST_TOKEN}"
+    ))
 }
 
 /// One line for each case.

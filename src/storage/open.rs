@@ -34,7 +34,7 @@ use crate::raft::Membership;
 use crate::types::{ClusterId, Incarnation, NodeId, PartitionId, PastLife, StorageId};
 pub(crate) use checks::fit_log;
 use checks::{
-    allow_loss_in_recovery, check_commits, check_copy, check_epoch, check_marks, check_no_engine, check_receipt,
+    DeferredLoss, check_commits, check_copy, check_epoch, check_last_stop, check_marks, check_no_engine, check_receipt,
 };
 pub use options::{Options, Purpose};
 
@@ -210,7 +210,8 @@ pub fn open_with(
 ) -> Result<Opened, StorageError> {
     let log = NamedDatabase::open(&*env.disk, LOG_FILE, options.log_cache_bytes)?;
     begin_new(env, &log)?;
-    let (stored, blobs) = open_log(env, &log, identity, &options)?;
+    let mut loss = DeferredLoss::default();
+    let (stored, blobs) = open_log(env, &log, identity, &options, &mut loss)?;
     let state = NamedDatabase::open(&*env.disk, STATE_FILE, options.state_cache_bytes)?;
     open_state(&log, &state, identity, &stored)?;
     if !stored.has_state {
@@ -220,11 +221,12 @@ pub fn open_with(
     let receipt = writes_receipts.then(|| Receipt::open(&*env.disk, stored.storage_id));
     let (log, scanned) = LogFile::load(log, blobs, receipt.transpose()?, identity.logs())?;
     if options.checks_marks {
-        check_marks(&log, &state, options.purpose)?;
+        check_marks(&log, &state, &mut loss)?;
     }
+    loss.check(options.purpose)?;
     let (incarnation, earlier) = match options.purpose.only_reads() {
         true => Default::default(),
-        false => count_start(env, &log, stored.blobs_created)?,
+        false => count_start(env, &log, stored.blobs_created, options.purpose)?,
     };
     let on_failure = once(on_failure);
     let bounds = CollectBounds {
@@ -285,6 +287,7 @@ fn open_log(
     log: &NamedDatabase,
     identity: &Identity,
     options: &Options,
+    loss: &mut DeferredLoss,
 ) -> Result<(Stored, Box<dyn Blobs>), StorageError> {
     let transaction = log.begin_write()?;
     LogFile::create_tables(log, &transaction)?;
@@ -296,11 +299,8 @@ fn open_log(
                 log.mismatch("has an unfinished recovery; run `kapu recover` on this data directory again. If `kapu restore` has created it, empty it and repeat that command".to_owned())
             );
         }
-        if matches!(options.purpose, Purpose::RunDespiteRefusal | Purpose::Recover) {
-            meta.set_refusal(None)?;
-            meta.set_doubts(&BTreeSet::new())?;
-        }
-        if let Some(reason) = meta.refusal()?.filter(|_| !options.purpose.only_reads()) {
+        let obeys_refusal = !options.purpose.only_reads() && !options.purpose.deletes_refusal();
+        if let Some(reason) = meta.refusal()?.filter(|_| obeys_refusal) {
             let file = log.file().to_owned();
             return Err(StorageError::Refused { file, reason });
         }
@@ -312,12 +312,14 @@ fn open_log(
         meta.check(identity)?;
         let engine = meta.log_engine(options.log_engine)?;
         let starts = meta.starts()?;
-        allow_loss_in_recovery(engine.check_files(&*env.disk), options.purpose)?;
+        loss.defer(engine.check_files(&*env.disk))?;
         let blobs = LogFile::open_blobs(&*env.disk, log, &transaction, (storage_id, starts == 0), engine)?;
-        check_epoch(log, &*blobs, starts)?;
+        // A recovery needs everything up to the last start, with the token skips of earlier recoveries.
+        check_epoch(log, &*blobs, starts).map_err(|error| loss.explain(error))?;
         let at_last_start = meta.lives()?.last().map_or(0, |life| life.commits);
+        check_commits(&*blobs, LOG_FILE, at_last_start)?;
         let last_run = LastRun::open(log, &transaction)?;
-        check_commits(&*blobs, LOG_FILE, at_last_start.max(last_run.last_blob()?))?;
+        loss.defer(check_last_stop(&*blobs, &last_run))?;
         let file = env.disk.directory().map(|directory| directory.join(engine.file()));
         let blobs_created = file.and_then(|file| created_us(&file));
         if last_run.is_copy(blobs_created)? {
@@ -325,7 +327,7 @@ fn open_log(
         }
         if last_run.crashed_with_receipt(starts)? {
             let receipt = Receipt::open(&*env.disk, storage_id)?;
-            allow_loss_in_recovery(check_receipt(&*blobs, &receipt), options.purpose)?;
+            loss.defer(check_receipt(&*blobs, &receipt))?;
         }
         let stored = Stored {
             storage_id,
@@ -334,7 +336,10 @@ fn open_log(
             blobs_created,
             initial_membership: meta.initial_membership()?,
             peers: meta.peers()?,
-            doubts: meta.doubts()?,
+            doubts: match options.purpose.deletes_refusal() {
+                true => BTreeSet::new(),
+                false => meta.doubts()?,
+            },
             has_state: meta.has_state()?,
         };
         (stored, blobs)
@@ -343,17 +348,23 @@ fn open_log(
     Ok(opened)
 }
 
-/// Stores a new incarnation in both files of the log. Returns it, and the earlier ones.
+/// Stores a new incarnation in both files of the log, and deletes a refusal if `purpose` says so. Returns the new
+/// incarnation, and the earlier ones.
 fn count_start(
     env: &Env,
     log: &LogFile,
     blobs_created: Option<u64>,
+    purpose: Purpose,
 ) -> Result<(Incarnation, Vec<PastLife>), StorageError> {
     let (database, last_blob) = (log.database(), log.blobs().seqs().end - 1);
     let transaction = database.begin_write()?;
     LastRun::open(database, &transaction)?.start(blobs_created, last_blob)?;
     let (incarnation, earlier) = {
         let mut meta = Meta::open(database, &transaction)?;
+        if purpose.deletes_refusal() {
+            meta.set_refusal(None)?;
+            meta.set_doubts(&BTreeSet::new())?;
+        }
         (
             meta.count_start(env.rng("incarnation").random(), last_blob)?,
             meta.lives()?,

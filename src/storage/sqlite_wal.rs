@@ -14,6 +14,8 @@ use crate::env::Disk;
 pub(super) const WAL_FILE: &str = "blobs.sqlite-wal";
 
 const HEADER: usize = 32;
+/// The first bytes of the header. The last bit of the fourth one varies.
+const MAGIC: [u8; 3] = [0x37, 0x7f, 0x06];
 const PAGE_SIZE: Range<usize> = 8..12;
 const HEADER_SALT: Range<usize> = 16..24;
 const HEADER_SUMMED: Range<usize> = 0..24;
@@ -39,7 +41,8 @@ pub(super) fn check(disk: &dyn Disk) -> Result<(), StorageError> {
 fn find_damage(bytes: &[u8]) -> Option<String> {
     let (header, frames) = bytes.split_at_checked(HEADER)?;
     let mut checksum = Checksum::new(header);
-    if !checksum.add(&header[HEADER_SUMMED]).is(&header[HEADER_CHECKSUM]) {
+    // A header of zeros would pass the checksum.
+    if !header.starts_with(&MAGIC) || !checksum.add(&header[HEADER_SUMMED]).is(&header[HEADER_CHECKSUM]) {
         // The header is durable before the first frame is written.
         let has_frames = frames.iter().any(|byte| *byte != 0);
         return has_frames.then(|| "its header is damaged".to_owned());

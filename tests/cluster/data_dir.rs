@@ -472,13 +472,17 @@ async fn a_recovery_keeps_the_saved_locks_of_lost_commits() {
 
     let output = run(kapu()
         .args(["recover", "--yes", "--pause=1ms", "--data-dir"])
-        .arg(single.data()))
+        .arg(single.data())
+        .arg(format!("--first-token={}", 1_u64 << 50)))
     .await;
     let said = stderr(&output);
     assert_eq!(output.status.code(), Some(0), "{said}");
     assert_eq!(said.matches("may lack the last granted locks").count(), 1, "{said}");
     let _node = single.start().await;
-    assert!(single.token("new").await > 1 << 40);
+    assert!(
+        single.token("new").await >= (1 << 50) + (1 << 40),
+        "tokens are skipped after the first one"
+    );
     assert_eq!(lock("first-lock", "other").await, Some(1), "it is still held");
 }
 

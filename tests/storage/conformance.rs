@@ -67,6 +67,8 @@ fn an_older_copy_of_the_recent_commits_is_refused_after_a_clean_stop() {
             error.contains("ends at group commit 1, but log.redb has recorded 2"),
             "{error}"
         );
+        drop(files.try_open(Purpose::Recover).unwrap());
+        assert_eq!(files.open().last_commit.get(), 1);
     }
 }
 
@@ -78,8 +80,17 @@ type Damage = fn(&mut Vec<u8>);
 /// The entry in the last group commit of [`Files::crashed`].
 const LAST: &str = "the last entry";
 
+fn five_commits(opened: &Opened) {
+    (1..=4).for_each(|index| commit(opened, index, "x"));
+    commit(opened, 5, LAST);
+}
+
 fn flip_last_entry(bytes: &mut [u8]) {
     flip(bytes, LAST);
+}
+
+fn flip_middle(bytes: &mut [u8]) {
+    bytes[bytes.len() / 2] ^= 1;
 }
 
 fn flip(bytes: &mut [u8], text: &str) {
@@ -115,22 +126,40 @@ fn a_lost_file_of_recent_commits_is_refused() {
     }
 }
 
+/// Symptom: a start recommended `kapu recover`, which then refused the directory.
 #[test]
-fn early_damage_in_the_log_of_sqlite_is_found_without_the_receipt() {
-    let flip_quarter = |bytes: &mut Vec<u8>| {
-        let quarter = bytes.len() / 4;
-        bytes[quarter] ^= 1;
-    };
-    // The last two are in the header, and in the first frame.
-    let cases: [Damage; 3] = [flip_quarter, |bytes| bytes[16] ^= 1, |bytes| bytes[100] ^= 1];
-    for damage in cases {
-        let error = refusal_after(LogEngine::Sqlite, WAL, damage);
-        assert!(matches!(error, StorageError::LostCommits { .. }), "{error:?}");
-        assert!(
-            !error.to_string().contains("has recorded"),
-            "this needs no receipt: {error}"
-        );
+fn a_start_recommends_a_recovery_if_and_only_if_that_works() {
+    // The first commit in the file is that of the start. A recovery cannot do without it.
+    let cases: [(Damage, &str, bool); 5] = [
+        (|bytes| bytes[16] ^= 1, "its header is damaged", false),
+        (|bytes| bytes[..32].fill(0), "its header is damaged", false),
+        (|bytes| bytes[100] ^= 1, "it is damaged after frame 0", false),
+        (|bytes| flip_middle(bytes), "it is damaged after frame", true),
+        (|bytes| flip_last_entry(bytes), "it ends at group commit 4", true),
+    ];
+    for (damage, reason, is_recoverable) in cases {
+        for mut files in [Files::crashed(LogEngine::Sqlite), Files::stopped(LogEngine::Sqlite)] {
+            files.change(WAL, damage);
+            let error = files.try_open(Purpose::Run).err().expect(reason).to_string();
+            assert!(error.contains(reason), "{error}");
+            assert_eq!(error.contains("run `kapu recover"), is_recoverable, "{error}");
+            assert_eq!(files.try_open(Purpose::Recover).is_ok(), is_recoverable, "{error}");
+            let starts = files.try_open(Purpose::Run).is_ok();
+            assert_eq!(starts, is_recoverable, "the start after the recovery: {error}");
+        }
     }
+}
+
+/// Symptom: the refused start had deleted the refusal, so the node then started without the flag.
+#[test]
+fn a_start_that_finds_a_loss_keeps_the_refusal_of_the_peers() {
+    let (mut files, mut intact) = (Files::crashed_after(LogEngine::Redb, remember_refusal), Vec::new());
+    files.change("blobs.last", |bytes| intact = std::mem::take(bytes));
+    let error = files.try_open(Purpose::RunDespiteRefusal).err();
+    assert!(matches!(error, Some(StorageError::LostCommits { .. })), "{error:?}");
+    files.change("blobs.last", |bytes| *bytes = intact);
+    let error = files.try_open(Purpose::Run).err();
+    assert!(matches!(error, Some(StorageError::Refused { .. })), "{error:?}");
 }
 
 /// Symptom: redb and SQLite took a damaged last commit for an interrupted one, and a single node repeated its token.
@@ -218,12 +247,10 @@ fn a_recovery_accepts_that_the_last_commit_is_lost() {
 #[test]
 fn damage_in_the_middle_of_the_log_of_sqlite_stops_a_start_but_no_recovery() {
     let mut files = Files::crashed(LogEngine::Sqlite);
-    files.change(WAL, |bytes| {
-        let middle = bytes.len() / 2;
-        bytes[middle] ^= 1;
-    });
+    files.change(WAL, |bytes| flip_middle(bytes));
     drop(files.try_open(Purpose::Inspect).unwrap());
     let error = files.try_open(Purpose::Run).err().expect("it is refused");
+    assert!(matches!(error, StorageError::LostCommits { .. }), "{error:?}");
     assert!(error.to_string().contains("damaged after frame"), "{error}");
     drop(files.try_open(Purpose::Recover).unwrap());
     assert!((1..4).contains(&files.open().last_commit.get()));
@@ -346,10 +373,15 @@ impl Files {
 
     /// A directory as a crash after five group commits leaves it.
     fn crashed(engine: LogEngine) -> Self {
-        Self::crashed_after(engine, |opened| {
-            (1..=4).for_each(|index| commit(opened, index, "x"));
-            commit(opened, 5, LAST);
-        })
+        Self::crashed_after(engine, five_commits)
+    }
+
+    /// A directory after five group commits and a clean stop.
+    fn stopped(engine: LogEngine) -> Self {
+        let mut files = Self::new();
+        files.engine = Some(engine);
+        five_commits(&files.open());
+        files
     }
 
     /// A new directory as a crash after `work` leaves it.

@@ -7,6 +7,7 @@ use crate::raft::DurableLog;
 use crate::storage::blobs::Blobs;
 use crate::storage::receipt::{RECEIPT_FILE, Receipt};
 use crate::storage::redb::database::NamedDatabase;
+use crate::storage::redb::last_run::LastRun;
 use crate::storage::redb::log_file::{LogFile, lost_log};
 use crate::storage::redb::meta::Meta;
 use crate::storage::redb::{LOG_FILE, STATE_FILE, state_file};
@@ -29,7 +30,7 @@ pub(super) fn check_no_engine(env: &Env, meta: &Meta<'_>) -> Result<(), StorageE
 pub(super) fn check_epoch(log: &NamedDatabase, blobs: &dyn Blobs, starts: u64) -> Result<(), StorageError> {
     let epoch = blobs.last_epoch();
     if epoch < starts {
-        let reason = format!("it is missing, empty or too old, but according to {LOG_FILE} it was written before");
+        let reason = format!("it is missing, empty, damaged or too old: it lacks the last start that {LOG_FILE} knows");
         return Err(StorageError::corrupt(blobs.file(), reason));
     }
     if epoch > starts + 1 {
@@ -51,17 +52,52 @@ pub(super) fn check_commits(blobs: &dyn Blobs, file: &str, recorded: u64) -> Res
     Ok(())
 }
 
+/// Checks that the blobs reach the last clean stop.
+pub(super) fn check_last_stop(blobs: &dyn Blobs, last_run: &LastRun<'_>) -> Result<(), StorageError> {
+    check_commits(blobs, LOG_FILE, last_run.last_blob()?).map_err(StorageError::of_last_commits)
+}
+
 /// Checks that the engine has not dropped a commit that was durable.
 pub(super) fn check_receipt(blobs: &dyn Blobs, receipt: &Receipt) -> Result<(), StorageError> {
     let checked = receipt.read().and_then(|last| check_commits(blobs, RECEIPT_FILE, last));
     checked.map_err(StorageError::of_last_commits)
 }
 
-/// Ignores the loss of the last commits in a recovery, which expects such a loss and skips their tokens.
-pub(super) fn allow_loss_in_recovery(checked: Result<(), StorageError>, purpose: Purpose) -> Result<(), StorageError> {
-    match (checked, purpose) {
-        (Err(StorageError::LostCommits { .. }), Purpose::Inspect | Purpose::Recover) => Ok(()),
-        (checked, _) => checked,
+/// Holds back a [`StorageError::LostCommits`] until all other checks have passed. That error recommends
+/// `kapu recover`, which would refuse a directory with other damage.
+#[derive(Default)]
+pub(super) struct DeferredLoss(Option<StorageError>);
+
+impl DeferredLoss {
+    /// Keeps a loss for later, and returns all other errors.
+    pub(super) fn defer(&mut self, checked: Result<(), StorageError>) -> Result<(), StorageError> {
+        match checked {
+            Err(loss @ StorageError::LostCommits { .. }) => {
+                self.0.get_or_insert(loss);
+                Ok(())
+            }
+            checked => checked,
+        }
+    }
+
+    /// Adds the loss to the error of a later check, because it is the probable cause.
+    pub(super) fn explain(&self, mut error: StorageError) -> StorageError {
+        if let StorageError::Corrupt { reason, .. } = &mut error
+            && let Some(StorageError::LostCommits { file, reason: cause }) = &self.0
+        {
+            *reason = format!("{reason}; {file}: {cause}");
+        }
+        error
+    }
+
+    /// Returns the loss, except in a recovery, which expects it and skips the lost tokens.
+    pub(super) fn check(self, purpose: Purpose) -> Result<(), StorageError> {
+        match purpose {
+            Purpose::Inspect | Purpose::Recover => Ok(()),
+            Purpose::Run | Purpose::RunOnCopy | Purpose::RunDespiteRefusal | Purpose::FindLoss => {
+                self.0.map_or(Ok(()), Err)
+            }
+        }
     }
 }
 
@@ -82,11 +118,11 @@ pub(super) fn check_copy(env: &Env, purpose: Purpose) -> Result<(), StorageError
 }
 
 /// Checks that the rows of each partition fit its log.
-pub(super) fn check_marks(log: &LogFile, state: &NamedDatabase, purpose: Purpose) -> Result<(), StorageError> {
+pub(super) fn check_marks(log: &LogFile, state: &NamedDatabase, loss: &mut DeferredLoss) -> Result<(), StorageError> {
     for (partition, index) in (0..).map(PartitionId).zip(log.indexes().iter()) {
         let loaded = state_file::read_mark(state, partition)?;
         let checked = fit_log(partition, (index.recovered().log, log.blobs().file()), &loaded);
-        allow_loss_in_recovery(checked.map(drop), purpose)?;
+        loss.defer(checked.map(drop))?;
     }
     Ok(())
 }

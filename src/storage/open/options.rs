@@ -57,6 +57,10 @@ impl Purpose {
     pub(super) const fn only_reads(self) -> bool {
         matches!(self, Self::Inspect | Self::FindLoss)
     }
+
+    pub(super) const fn deletes_refusal(self) -> bool {
+        matches!(self, Self::RunDespiteRefusal | Self::Recover)
+    }
 }
 
 impl Default for Options {

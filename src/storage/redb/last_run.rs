@@ -9,7 +9,7 @@ use super::database::NamedDatabase;
 use crate::storage::StorageError;
 
 const LAST_RUN: TableDefinition<&str, u64> = TableDefinition::new("last_run");
-/// The number of the last blob at the last clean stop.
+/// The number of the last blob at the last start or clean stop.
 const LAST_BLOB: &str = "last_blob";
 /// When the file of the blobs was created, in microseconds. A copy has a later time.
 const FILE_CREATED: &str = "file_created";
@@ -36,7 +36,7 @@ impl<'t> LastRun<'t> {
         Ok(Self { table, database })
     }
 
-    /// The number of the last blob at the last clean stop; zero if there was none.
+    /// The number of the last blob at the last start or clean stop; zero if there was none.
     pub fn last_blob(&self) -> Result<u64, StorageError> {
         Ok(self.get(LAST_BLOB)?.unwrap_or_default())
     }
@@ -69,6 +69,8 @@ impl<'t> LastRun<'t> {
                  --replication 1, then repeats fencing tokens: stop it, and use the latest directory or `kapu recover`"
             );
         }
+        // A recovery may continue with fewer blobs.
+        self.set(LAST_BLOB, Some(last_blob))?;
         self.set(IS_COPY, None)?;
         self.set(IS_RUNNING, Some(1))?;
         self.set(FILE_CREATED, created)
