@@ -16,8 +16,8 @@ use crate::node::{RecoverError, last_entries, lost_commits, other_members, recov
 use crate::raft::Position;
 use crate::security::Credentials;
 use crate::service;
-use crate::storage::Home;
 use crate::storage::advice::FIRST_TOKEN;
+use crate::storage::{self, Home};
 use crate::types::{FencingToken, PartitionId};
 
 /// Arguments of `kapu recover`.
@@ -32,8 +32,8 @@ pub struct RecoverArgs {
     /// End the pause of an earlier recovery; otherwise the longer pause counts
     #[arg(long)]
     end_pause: bool,
-    /// A number above all tokens granted so far. Needed if this node lacks some partitions, whose locks are then lost,
-    /// or may have lost the --first-token of a start
+    /// Needed if this node lacks some partitions, whose locks are then lost: 10^12 plus the highest token that clients
+    /// have seen
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(2..=limits::FIRST_TOKEN_MAX))]
     first_token: Option<u64>,
     /// Do not ask for confirmation
@@ -65,7 +65,8 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
                  shows which node to recover",
     };
     old.check_stopped(credentials).await?;
-    note(warning(&home, &last_entries(&env).await.map_err(refuse)?));
+    let last = last_entries(&env).await.map_err(refuse)?;
+    note(warning(&home, &last));
     if let Some(reason) = lost_commits(&env).await.map_err(refuse)? {
         note(format_args!(
             "this data directory is damaged, and may lack the last granted locks; {reason}. If a file was moved or replaced, cancel, and \
@@ -81,7 +82,11 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
         return Ok(Exit::No);
     }
     old.remember()?;
-    let machines = service::machines(FencingToken(args.first_token.unwrap_or(1)));
+    // Only the operator knows the tokens of partitions that this node lacks.
+    let has_all = last.iter().all(|(_, last)| last.is_some());
+    let stored = storage::stored_first_token(&env).map_err(|error| refuse(error.into()))?;
+    let first_token = args.first_token.map(FencingToken).max(stored.filter(|_| has_all));
+    let machines = service::machines(first_token.unwrap_or(FencingToken(1)));
     let cluster = recover(&env, &machines, args.pause, args.end_pause)
         .await
         .map_err(refuse)?;
@@ -127,7 +132,7 @@ fn warning(home: &Home, last: &[(PartitionId, Option<Position>)]) -> String {
          command there, and do not confirm. For each partition, the higher term is newer; if the terms are equal, the higher index. Recover the node \
          that is newest in all partitions. If there is none, each choice loses locks.\n\
          - Locks that were stored only on the other nodes are lost, and locks that were released there may be held again.\n\
-         - If a node was started with --first-token, this data directory may not know those tokens. Then run this command with {FIRST_TOKEN}.\n\
+         - If its data is older than a start with --first-token, run this command with {FIRST_TOKEN}.\n\
          - The other nodes must never start again: delete their data directories. If a majority of the nodes can be started, start them instead.\n\
          - Do this on one node only.",
         node = home.node_id,

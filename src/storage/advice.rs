@@ -30,10 +30,9 @@ pub fn unusable() -> String {
 
 /// For a directory that lacks only its last commits.
 pub fn recoverable() -> String {
-    cases(&format!(
-        "run `kapu recover --data-dir DIR --pause TIME`, where TIME is your longest lease plus lock delay. It keeps the locks that are left. If the node was last \
-         started with --first-token, also give {FIRST_TOKEN}"
-    ))
+    cases(
+        "run `kapu recover --data-dir DIR --pause TIME`, where TIME is your longest lease plus lock delay. It keeps the locks that are left",
+    )
 }
 
 /// One line for each case.

@@ -38,7 +38,7 @@ pub use self::memory_disk::MemoryDisk;
 pub(crate) use self::open::fit_log;
 pub use self::open::{Home, Identity, Opened, Options, Purpose, admit, file_names, open, open_with, prepare};
 pub use self::origin::{Founded, Origin};
-pub use self::recovery::{begin_recovery, end_recovery};
+pub use self::recovery::{begin_recovery, end_recovery, remember_first_token, stored_first_token};
 use crate::hlc::Hlc;
 use crate::machine::Row;
 pub use crate::raft::{DurableLog, Entry, HardState, Membership, Persist, Position};

@@ -6,9 +6,42 @@
 use rand::RngExt as _;
 
 use super::open::change_meta;
-use super::{Founded, Origin, StorageError};
+use super::redb::LOG_FILE;
+use super::redb::database::NamedDatabase;
+use super::redb::last_run::LastRun;
+use super::{Founded, Origin, StorageError, prepare};
 use crate::env::Env;
-use crate::types::ClusterId;
+use crate::limits;
+use crate::types::{ClusterId, FencingToken};
+
+/// Stores the first token of a node that is about to start, so that a recovery knows it without the log.
+///
+/// # Errors
+/// As [`super::open()`].
+pub fn remember_first_token(env: &Env, token: FencingToken) -> Result<(), StorageError> {
+    prepare(env)?;
+    with_last_run(env, |last_run| last_run.raise_first_token(token.0))
+}
+
+/// The highest token that [`remember_first_token`] has stored.
+///
+/// # Errors
+/// As [`super::open()`].
+pub fn stored_first_token(env: &Env) -> Result<Option<FencingToken>, StorageError> {
+    with_last_run(env, |last_run| Ok(last_run.first_token()?.map(FencingToken)))
+}
+
+fn with_last_run<T>(
+    env: &Env,
+    work: impl FnOnce(&mut LastRun<'_>) -> Result<T, StorageError>,
+) -> Result<T, StorageError> {
+    let database = NamedDatabase::open(&*env.disk, LOG_FILE, limits::LOG_CACHE_BYTES_MAX)?;
+    let transaction = database.begin_write()?;
+    let result = work(&mut LastRun::open(&database, &transaction)?)?;
+    database.commit(transaction)?;
+    database.close();
+    Ok(result)
+}
 
 /// Starts the recovery, or continues an interrupted one. Returns the id of the new cluster.
 ///

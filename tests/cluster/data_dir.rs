@@ -472,18 +472,44 @@ async fn a_recovery_keeps_the_saved_locks_of_lost_commits() {
 
     let output = run(kapu()
         .args(["recover", "--yes", "--pause=1ms", "--data-dir"])
-        .arg(single.data())
-        .arg(format!("--first-token={}", 1_u64 << 50)))
+        .arg(single.data()))
     .await;
     let said = stderr(&output);
     assert_eq!(output.status.code(), Some(0), "{said}");
     assert_eq!(said.matches("may lack the last granted locks").count(), 1, "{said}");
     let _node = single.start().await;
-    assert!(
-        single.token("new").await >= (1 << 50) + (1 << 40),
-        "tokens are skipped after the first one"
-    );
+    assert!(single.token("new").await > 1 << 40);
     assert_eq!(lock("first-lock", "other").await, Some(1), "it is still held");
+}
+
+/// Symptom: the entry with the first token was among the lost commits, and the tokens fell after the recovery.
+#[tokio::test]
+async fn a_recovery_knows_a_first_token_that_is_not_in_the_log() {
+    let single = Single::used().await;
+    // This start fails before it writes an entry.
+    let first = 1_u64 << 60;
+    let flags = ["--first-token", &first.to_string(), "--partitions", "8"];
+    single.refuses(&flags, &["partitions 8"]).await;
+    let recover = ["recover", "--yes", "--pause=1ms", "--data-dir"];
+    let output = run(kapu().args(recover).arg(single.data())).await;
+    assert!(output.status.success(), "{}", stderr(&output));
+    let _node = single.start().await;
+    assert!(single.token("new").await >= first + kapu::limits::TOKENS_SKIPPED);
+}
+
+/// Symptom: the start failed at its port, but had accepted the copy. The next start needed no flag.
+#[tokio::test]
+async fn ignore_refusal_has_no_effect_if_the_port_is_in_use() {
+    let original = Single::new();
+    original.start().await.kill();
+    let copy = original.copy();
+    if !can_recognize_copies() {
+        return;
+    }
+    let taken = std::net::TcpListener::bind(&copy.listen).unwrap();
+    copy.refuses(&["--ignore-refusal"], &["cannot listen on"]).await;
+    drop(taken);
+    copy.refuses_with(78, &[], &["is a copy"]).await;
 }
 
 /// Symptom: only a start that failed had the warning, and the next one repeated tokens without it.

@@ -46,6 +46,13 @@ pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) ->
             ),
         ));
     }
+    // This flag changes the data directory and the peers for good, so the start should not fail after that.
+    if config.node.ignore_refusal {
+        check_ports(config).await?;
+    }
+    if config.first_token.0 > 1 {
+        storage::remember_first_token(&env, config.first_token).map_err(|error| not_started(error.into()))?;
+    }
     let builder = service::builder(env.clone(), config.node.clone(), config.first_token);
     let Some(endpoints) = &config.join else {
         return builder.start().await.map_err(not_started);
@@ -240,8 +247,8 @@ pub fn other_partitions(partitions: usize, given: u32) -> Failure {
     )
 }
 
-/// Checks that this node can listen on its addresses. Otherwise the cluster would admit a node that cannot start, and
-/// keep it as a dead member.
+/// Checks that this node can listen on its addresses, before a step that cannot be undone. For example, the cluster
+/// would admit a node that cannot start, and keep it as a dead member.
 async fn check_ports(config: &ServeConfig) -> Result<(), Failure> {
     let peers = config
         .node

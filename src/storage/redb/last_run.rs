@@ -20,6 +20,8 @@ const IS_RUNNING: &str = "is_running";
 /// The number of a start that writes receipts, until its clean stop. Versions without receipts leave this row
 /// unchanged, so it counts only if it is the number of the last start.
 const RECEIPT_OF: &str = "receipt_of";
+/// The highest `--first-token` of all starts. The log has it, too, but may lose it with its last commits.
+const FIRST_TOKEN: &str = "first_token";
 /// Only earlier versions store this, when they refuse a copy. They also store its time of creation.
 const IS_COPY: &str = "is_copy";
 
@@ -81,6 +83,16 @@ impl<'t> LastRun<'t> {
         self.set(LAST_BLOB, Some(last_blob))?;
         self.set(RECEIPT_OF, None)?;
         self.set(IS_RUNNING, None)
+    }
+
+    /// The highest `--first-token` of all starts.
+    pub fn first_token(&self) -> Result<Option<u64>, StorageError> {
+        self.get(FIRST_TOKEN)
+    }
+
+    /// Records the `--first-token` of a start.
+    pub fn raise_first_token(&mut self, token: u64) -> Result<(), StorageError> {
+        self.set(FIRST_TOKEN, self.first_token()?.max(Some(token)))
     }
 
     fn is_other_file(&self, created: Option<u64>) -> Result<bool, StorageError> {
