@@ -43,7 +43,7 @@ impl PeerQueue {
 
     /// Waits for messages, and moves all of them to `taken`, which must be empty.
     pub async fn take(&self, taken: &mut Vec<(PartitionId, Message)>) {
-        debug_assert!(taken.is_empty(), "the messages of the last call have been sent");
+        assert!(taken.is_empty(), "the messages of the last call have been sent");
         loop {
             {
                 let mut waiting = self.lock();

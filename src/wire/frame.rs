@@ -138,7 +138,7 @@ pub fn encode_frame(header: &FrameHeader, messages: &[(PartitionId, Message)]) -
     let mut out = Vec::with_capacity(frame.encoded_len() + bytes_max);
     frame.encode_raw(&mut out);
     for (partition, message) in messages {
-        debug_assert_eq!(
+        assert_eq!(
             (message.from, message.to),
             (header.from, header.to),
             "one pair of nodes"
