@@ -77,15 +77,25 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
         "the new cluster grants no locks for {:?} (--pause). That must cover your longest lease plus lock delay, or a lock can have two holders",
         args.pause
     ));
+    let given = args.first_token.map(FencingToken);
+    // Only the operator knows the tokens of partitions that this node lacks.
+    let may_use_stored = given.is_some() || last.iter().all(|(_, last)| last.is_some());
+    let stored = storage::stored_first_token(&env).map_err(refuse)?;
+    let first_token = given.max(stored.filter(|_| may_use_stored));
+    if let Some(token) = first_token.filter(|_| first_token != given) {
+        note(format_args!(
+            "all tokens will be above {token}, the --first-token of an earlier command"
+        ));
+    }
     if !args.yes && !confirmed()? {
         note("cancelled; nothing was changed");
         return Ok(Exit::No);
     }
     old.remember()?;
-    // Only the operator knows the tokens of partitions that this node lacks.
-    let has_all = last.iter().all(|(_, last)| last.is_some());
-    let stored = storage::stored_first_token(&env).map_err(|error| refuse(error.into()))?;
-    let first_token = args.first_token.map(FencingToken).max(stored.filter(|_| has_all));
+    if let Some(token) = first_token {
+        // An interrupted recovery may be repeated without the flag.
+        storage::remember_first_token(&env, token).map_err(refuse)?;
+    }
     let machines = service::machines(first_token.unwrap_or(FencingToken(1)));
     let cluster = recover(&env, &machines, args.pause, args.end_pause)
         .await
@@ -160,6 +170,6 @@ fn confirmed() -> Result<bool, Failure> {
     Ok(["y", "yes"].contains(&line.trim()))
 }
 
-fn refuse(error: RecoverError) -> Failure {
-    Failure::new(Exit::No, error)
+fn refuse(error: impl Into<RecoverError>) -> Failure {
+    Failure::new(Exit::No, error.into())
 }

@@ -175,7 +175,10 @@ pub(super) async fn rewrite<E: From<StorageError>>(
     let result = change(&opened).await;
     close(opened).await;
     // The first storage error is more useful than the error of the write that was not completed.
-    failure.get().map_or(result, |error| Err(error.clone().into()))
+    failure.get().map_or(result, |error| Err(error.clone().into()))?;
+    // A later recovery accepts the loss of commits only after the last start. These writes must never be lost.
+    close(open(env, home, Purpose::Recover, Arc::new(|_| ()))?).await;
+    Ok(())
 }
 
 /// Checks that the node can continue each partition, before anything is changed.

@@ -14,7 +14,7 @@ use crate::env::Env;
 use crate::limits;
 use crate::types::{ClusterId, FencingToken};
 
-/// Stores the first token of a node that is about to start, so that a recovery knows it without the log.
+/// Stores the first token of a start or a recovery before it begins, so that a later recovery knows it without the log.
 ///
 /// # Errors
 /// As [`super::open()`].

@@ -462,9 +462,11 @@ async fn a_recovery_keeps_the_saved_locks_of_lost_commits() {
         until("the lock is saved", async || find("state.redb", name)).await;
     }
     node.kill();
-    let wal = File::options().write(true).open(single.data().join("blobs.sqlite-wal"));
-    wal.unwrap()
-        .set_len(find("blobs.sqlite-wal", "first-lock").unwrap() as u64)
+    let wal = File::options()
+        .write(true)
+        .open(single.data().join("blobs.sqlite-wal"))
+        .unwrap();
+    wal.set_len(find("blobs.sqlite-wal", "first-lock").unwrap() as u64)
         .unwrap();
     single
         .refuses_with(78, &[], &["or its -wal file", "run `kapu recover"])
@@ -477,6 +479,8 @@ async fn a_recovery_keeps_the_saved_locks_of_lost_commits() {
     let said = stderr(&output);
     assert_eq!(output.status.code(), Some(0), "{said}");
     assert_eq!(said.matches("may lack the last granted locks").count(), 1, "{said}");
+    // The header and one frame are left. The entries of the recovery must not depend on the rest.
+    wal.set_len(32 + 24 + 4096).unwrap();
     let _node = single.start().await;
     assert!(single.token("new").await > 1 << 40);
     assert_eq!(lock("first-lock", "other").await, Some(1), "it is still held");
@@ -497,11 +501,28 @@ async fn a_recovery_knows_a_first_token_that_is_not_in_the_log() {
     assert!(single.token("new").await >= first + kapu::limits::TOKENS_SKIPPED);
 }
 
+/// Symptom: an interrupted recovery was repeated without the flag, and the remaining partitions had low tokens.
+#[tokio::test]
+async fn a_recovery_knows_the_first_token_of_an_earlier_one() {
+    let single = Single::used().await;
+    let recover = async |flags: &[&str]| {
+        stderr(&run(kapu().arg("recover").args(flags).arg("--data-dir").arg(single.data())).await)
+    };
+    recover(&["--yes", "--first-token=7000"]).await;
+    for flags in [&[][..], &["--first-token=6000"]] {
+        let said = recover(flags).await;
+        assert!(said.contains("all tokens will be above 7000"), "{said}");
+    }
+}
+
 /// Symptom: the start failed at its port, but had accepted the copy. The next start needed no flag.
 #[tokio::test]
 async fn ignore_refusal_has_no_effect_if_the_port_is_in_use() {
     let original = Single::new();
-    original.start().await.kill();
+    let mut node = original.start().await;
+    // A copy from the time before the founding would be accepted.
+    original.token("before").await;
+    node.kill();
     let copy = original.copy();
     if !can_recognize_copies() {
         return;

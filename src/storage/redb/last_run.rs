@@ -20,7 +20,7 @@ const IS_RUNNING: &str = "is_running";
 /// The number of a start that writes receipts, until its clean stop. Versions without receipts leave this row
 /// unchanged, so it counts only if it is the number of the last start.
 const RECEIPT_OF: &str = "receipt_of";
-/// The highest `--first-token` of all starts. The log has it, too, but may lose it with its last commits.
+/// The highest `--first-token` so far. The log has it, too, but may lose it with its last commits.
 const FIRST_TOKEN: &str = "first_token";
 /// Only earlier versions store this, when they refuse a copy. They also store its time of creation.
 const IS_COPY: &str = "is_copy";
@@ -85,12 +85,12 @@ impl<'t> LastRun<'t> {
         self.set(IS_RUNNING, None)
     }
 
-    /// The highest `--first-token` of all starts.
+    /// The highest `--first-token` so far.
     pub fn first_token(&self) -> Result<Option<u64>, StorageError> {
         self.get(FIRST_TOKEN)
     }
 
-    /// Records the `--first-token` of a start.
+    /// Records the `--first-token` of a start or a recovery.
     pub fn raise_first_token(&mut self, token: u64) -> Result<(), StorageError> {
         self.set(FIRST_TOKEN, self.first_token()?.max(Some(token)))
     }
