@@ -35,7 +35,7 @@ macro_rules! regressions {
     };
 }
 
-const REGRESSIONS: [Regression; 13] = regressions![
+const REGRESSIONS: [Regression; 14] = regressions![
     "corrupt_disk_copied" turns on "faults_skipped",
     "last_member_on_old_disk" turns on "faults_skipped",
     "two_members_moved_at_once" turns on "move",
@@ -49,6 +49,7 @@ const REGRESSIONS: [Regression; 13] = regressions![
     "moved_while_the_leader_moved" turns on "move",
     "moved_during_rolling_restart" turns on "move",
     "failed_record_survived" turns on "false_refusal",
+    "hung_disk_worked_meanwhile" turns on "remove_wrong",
 ];
 
 /// `cargo sim regressions`

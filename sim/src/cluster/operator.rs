@@ -226,7 +226,8 @@ impl Cluster {
     /// `node`, one of the others, which would leave the cluster without a majority.
     pub async fn remove_wrong(&self, node: u64, dead: &[u64]) {
         let states = || {
-            let state = |node: &u64| (self.can_store(*node), self.boot(*node));
+            let syncs = |node: u64| self.disk_state(node).done().syncs;
+            let state = |node: &u64| (self.can_store(*node), self.boot(*node), syncs(*node));
             dead.iter().map(state).collect::<Vec<_>>()
         };
         let before = states();
@@ -240,8 +241,8 @@ impl Cluster {
                 }
             }
         }
-        // Another fault may have started some of them in the meantime.
-        let are_dead = before.iter().all(|(can_store, _)| !can_store);
+        // Another fault may have started some of them in the meantime, or let their disks work for a while.
+        let are_dead = before.iter().all(|(can_store, ..)| !can_store);
         if are_dead && states() == before {
             self.report_failure(
                 node,
