@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rand::RngExt as _;
+use redb::WriteTransaction;
 
 use super::blobs::Blobs;
 use super::file::created_us;
@@ -181,9 +182,20 @@ fn change_file<T>(
     file: &'static str,
     change: impl FnOnce(&mut Meta<'_>) -> Result<T, StorageError>,
 ) -> Result<T, StorageError> {
+    in_transaction(env, file, |database, transaction| {
+        change(&mut Meta::open(database, transaction)?)
+    })
+}
+
+/// Opens `file` for one transaction, while no node runs on it.
+pub(super) fn in_transaction<T>(
+    env: &Env,
+    file: &'static str,
+    change: impl FnOnce(&NamedDatabase, &WriteTransaction) -> Result<T, StorageError>,
+) -> Result<T, StorageError> {
     let database = NamedDatabase::open(&*env.disk, file, limits::LOG_CACHE_BYTES_MAX)?;
     let transaction = database.begin_write()?;
-    let changed = change(&mut Meta::open(&database, &transaction)?)?;
+    let changed = change(&database, &transaction)?;
     database.commit(transaction)?;
     database.close();
     Ok(changed)

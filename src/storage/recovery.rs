@@ -5,13 +5,11 @@
 
 use rand::RngExt as _;
 
-use super::open::change_meta;
+use super::open::{change_meta, in_transaction};
 use super::redb::LOG_FILE;
-use super::redb::database::NamedDatabase;
 use super::redb::last_run::LastRun;
 use super::{Founded, Origin, StorageError, prepare};
 use crate::env::Env;
-use crate::limits;
 use crate::types::{ClusterId, FencingToken};
 
 /// Stores the first token of a start or a recovery before it begins, so that a later recovery knows it without the log.
@@ -35,12 +33,9 @@ fn with_last_run<T>(
     env: &Env,
     work: impl FnOnce(&mut LastRun<'_>) -> Result<T, StorageError>,
 ) -> Result<T, StorageError> {
-    let database = NamedDatabase::open(&*env.disk, LOG_FILE, limits::LOG_CACHE_BYTES_MAX)?;
-    let transaction = database.begin_write()?;
-    let result = work(&mut LastRun::open(&database, &transaction)?)?;
-    database.commit(transaction)?;
-    database.close();
-    Ok(result)
+    in_transaction(env, LOG_FILE, |database, transaction| {
+        work(&mut LastRun::open(database, transaction)?)
+    })
 }
 
 /// Starts the recovery, or continues an interrupted one. Returns the id of the new cluster.
