@@ -46,7 +46,7 @@ pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) ->
             ),
         ));
     }
-    // This flag changes the data directory and the peers for good, so the start should not fail after that.
+    // The effect of this flag on the data directory and on the peers cannot be undone.
     if config.node.ignore_refusal {
         check_ports(config).await?;
     }
