@@ -2,19 +2,29 @@
 //!
 //! They come before other nodes are contacted: those would believe a wrong address.
 
-use crate::config::check_reachable;
+use crate::config::{NodeConfig, check_reachable};
+use crate::map::ClusterMap;
 use crate::node::StartError;
-use crate::node::handle::Inner;
-use crate::types::{ClusterId, NodeId, list_nodes};
+use crate::node::recovery::{newest_map, newest_members};
+use crate::raft::Membership;
+use crate::storage::{Opened, Origin};
+use crate::types::{NodeId, PartitionId, list_nodes};
 
-/// Checks all settings.
+/// Checks all settings. Returns the newest cluster map of the storage.
 ///
 /// # Errors
 /// [`StartError`] for the first setting that does not fit.
-pub fn check(node: &Inner) -> Result<(), StartError> {
-    let Inner { config, roster, .. } = node;
-    check_strangers(node)?;
-    let mut others = roster.members();
+pub fn check(config: &NodeConfig, opened: &Opened) -> Result<ClusterMap, StartError> {
+    let map = newest_map(opened, PartitionId::system(config.partitions))?;
+    let members = newest_members(opened, config.node_id, config.partitions)?;
+    check_strangers(config, &opened.origin, &map, &members)?;
+    check_peers(config, &members)?;
+    Ok(map)
+}
+
+/// Checks that the other members can reach this node.
+fn check_peers(config: &NodeConfig, members: &Membership) -> Result<(), StartError> {
+    let mut others = members.members().clone();
     others.remove(&config.node_id);
     if config.peer_listen.is_none() && !others.is_empty() {
         let others = list_nodes(others.keys());
@@ -29,23 +39,27 @@ pub fn check(node: &Inner) -> Result<(), StartError> {
 
 /// Checks whether the settings contain nodes that were never in the cluster of this disk: then the disk or the settings
 /// are the wrong ones.
-fn check_strangers(node: &Inner) -> Result<(), StartError> {
-    let Inner {
-        config, gate, roster, ..
-    } = node;
-    let cluster = gate.cluster();
-    // If the node was just recovered, or stopped soon after its admission, its map may not have been applied from the
-    // log yet.
-    let is_complete = roster.map().is_founded() || gate.founder(config.node_id).is_some();
-    let is_known = cluster != ClusterId::default() && is_complete && roster.knows_members();
-    let is_stranger = |node: &&NodeId| is_known && !roster.was_member(**node);
-    let strangers: Vec<_> = config.voters.keys().filter(is_stranger).copied().collect();
+fn check_strangers(
+    config: &NodeConfig,
+    origin: &Origin,
+    map: &ClusterMap,
+    members: &Membership,
+) -> Result<(), StartError> {
+    let (Origin::Member(founded), members) = (origin, members.members()) else {
+        return Ok(());
+    };
+    // If the node stopped soon after its admission, it does not know the cluster yet.
+    if members.is_empty() || !(map.is_founded() || founded.disks.contains_key(&config.node_id)) {
+        return Ok(());
+    }
+    let is_stranger = |node: &&NodeId| !map.given.contains(**node) && !members.contains_key(node);
+    let strangers: Vec<_> = config.voters.keys().filter(is_stranger).collect();
     if strangers.is_empty() {
         return Ok(());
     }
     Err(StartError::Strangers {
-        cluster,
-        members: list_nodes(roster.members().keys()),
-        strangers: list_nodes(&strangers),
+        cluster: founded.cluster,
+        members: list_nodes(members.keys()),
+        strangers: list_nodes(strangers),
     })
 }

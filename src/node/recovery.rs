@@ -80,16 +80,25 @@ pub(super) async fn inspect_only_voter(env: &Env) -> Result<bool, StorageError> 
         return Ok(false);
     };
     let opened = inspect(env, &home)?;
-    let result = is_only_voter(&opened, &home);
+    let result = is_only_voter(&opened, home.node_id, home.partitions);
     close(opened).await;
     result
 }
 
 /// The same for a storage that is open.
-pub(super) fn is_only_voter(opened: &Opened, home: &Home) -> Result<bool, StorageError> {
-    let is_alone = |partition| Ok(Ending::of(opened, home, partition)?.members.is_alone(home.node_id));
-    let alone: Result<Vec<bool>, StorageError> = PartitionId::all(home.partitions).map(is_alone).collect();
+pub(super) fn is_only_voter(opened: &Opened, node: NodeId, partitions: u32) -> Result<bool, StorageError> {
+    let is_alone = |partition| {
+        Ok(Ending::read(opened, node, partitions, partition)?
+            .members
+            .is_alone(node))
+    };
+    let alone: Result<Vec<bool>, StorageError> = PartitionId::all(partitions).map(is_alone).collect();
     Ok(alone?.contains(&true))
+}
+
+/// The members of the cluster after all entries of the log, committed or not.
+pub(super) fn newest_members(opened: &Opened, node: NodeId, partitions: u32) -> Result<Membership, StorageError> {
+    Ok(Ending::read(opened, node, partitions, PartitionId::system(partitions))?.members)
 }
 
 /// The last log entry of each partition on a stopped node, to find the best of several remaining nodes: as in
@@ -101,7 +110,7 @@ pub async fn last_entries(env: &Env) -> Result<Vec<(PartitionId, Option<Position
     let home = stored_home(env)?;
     let opened = inspect(env, &home)?;
     let last = |partition| {
-        let Ending { last, is_complete, .. } = Ending::of(&opened, &home, partition)?;
+        let Ending { last, is_complete, .. } = Ending::read(&opened, home.node_id, home.partitions, partition)?;
         Ok((partition, is_complete.then_some(last)))
     };
     let entries = PartitionId::all(home.partitions).map(last).collect();
@@ -192,7 +201,7 @@ async fn check_voter(env: &Env, home: &Home, machines: &NewMachine) -> Result<()
 fn check_partitions(opened: &Opened, home: &Home, machines: &NewMachine) -> Result<(), RecoverError> {
     let mut lacks_some = false;
     for partition in PartitionId::all(home.partitions) {
-        if !Ending::of(opened, home, partition)?.is_complete {
+        if !Ending::read(opened, home.node_id, home.partitions, partition)?.is_complete {
             lacks_some = true;
             if partition == PartitionId::system(home.partitions) || machines(partition).opening().is_none() {
                 return Err(RecoverError::NoVoter(home.node_id, partition));
@@ -262,7 +271,8 @@ fn open(env: &Env, home: &Home, purpose: Purpose, on_failure: FailureHandler) ->
     storage::open_with(env, &identity, on_failure, options)
 }
 
-async fn close(opened: Opened) {
+/// Returns when all files are closed.
+pub(super) async fn close(opened: Opened) {
     let Opened {
         log,
         state,
@@ -337,9 +347,8 @@ struct Ending {
 }
 
 impl Ending {
-    /// Reads the log of `partition`.
-    fn of(opened: &Opened, home: &Home, partition: PartitionId) -> Result<Self, StorageError> {
-        let (node, partitions) = (home.node_id, home.partitions);
+    /// Reads the log of `partition`, which is one of `partitions`, on the storage of `node`.
+    fn read(opened: &Opened, node: NodeId, partitions: u32, partition: PartitionId) -> Result<Self, StorageError> {
         let mark = opened.state.load(partition, &mut |_, _| Ok(()))?.mark;
         let storage::Recovered { hard_state, log } = opened.log.recover(partition)?;
         let is_replaced = !log.has(mark.applied);
@@ -383,7 +392,7 @@ async fn prepare(
         hard_state,
         mark,
         ..
-    } = Ending::of(opened, home, partition)?;
+    } = Ending::read(opened, home.node_id, home.partitions, partition)?;
     let term = hard_state.term.max(last.term).next();
     let batch = (!commands.is_empty()).then(|| encode_batch(mark.log_time, Hlc(0), false, commands));
     let payloads = [members.survived_by(home.node_id, revision).encode()]

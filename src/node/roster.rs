@@ -42,7 +42,7 @@ struct State {
     hints: BTreeMap<NodeId, String>,
     /// The node of the last result of [`NodeRoster::next_moved`].
     last_moved: NodeId,
-    /// Whether the settings were checked, so that other nodes may be contacted.
+    /// Whether the start has succeeded, so that other nodes may be contacted.
     is_connecting: bool,
 }
 
@@ -191,19 +191,6 @@ impl NodeRoster {
         members
             .filter_map(|(node, member)| member.is_voter.then_some(node))
             .collect()
-    }
-
-    /// Whether this node knows any member. A node that was just admitted knows none until a leader has contacted it.
-    #[must_use]
-    pub fn knows_members(&self) -> bool {
-        !self.members().is_empty()
-    }
-
-    /// Whether `node` was ever a member of the cluster, as far as this node knows.
-    #[must_use]
-    pub fn was_member(&self, node: NodeId) -> bool {
-        let state = self.lock();
-        state.map.given.contains(node) || state.is_member(node)
     }
 
     /// The last entry that each other node has sent about itself.

@@ -10,7 +10,7 @@ use crate::clock::{BoxFuture, Clock};
 use crate::config::{ConfigError, NodeConfig};
 use crate::env::Env;
 use crate::hlc::SharedHybridClock;
-use crate::map::TooOld;
+use crate::map::{ClusterMap, TooOld};
 use crate::network::gate::{End, Phase};
 use crate::network::{Founding, Gate, Inbound, OwnNode, Peers, Roster};
 use crate::node::backup::Backups;
@@ -21,7 +21,7 @@ use crate::node::handle::Inner;
 use crate::node::join::map_node;
 use crate::node::map::{self, OnMap};
 use crate::node::partitions::ActorStart;
-use crate::node::recovery::{inspect_only_voter, is_only_voter, newest_map};
+use crate::node::recovery::{close, inspect_only_voter, is_only_voter};
 use crate::node::roster::NodeRoster;
 use crate::node::{Node, NodeFailure, NodeHandle, Running, StartError, checks, housekeeping, ticker};
 use crate::partition::actor::{OnFailure, OnMembers};
@@ -50,11 +50,6 @@ impl NodeBuilder {
             return Err(ConfigError::NodeIdZero.into());
         }
         let (node, tasks) = self.launch().await?;
-        if let Err(error) = checks::check(&node.handle.0) {
-            drop(tasks);
-            node.close().await;
-            return Err(error);
-        }
         tasks.begin(&node.handle);
         Ok(node)
     }
@@ -64,9 +59,9 @@ impl NodeBuilder {
         let (env, config) = (self.env, self.config.checked()?);
         let failure = FailureCell::new();
         let opened = open_storage(&env, &config, self.storage, &failure).await?;
+        let (opened, logged_map) = check_or_close(&config, opened).await?;
         let own = own_node(&config, &opened)?;
         let gate = gate(&config, &opened, &failure);
-        let logged_map = newest_map(&opened, PartitionId::system(config.partitions))?;
         let (stop, stopped) = watch::channel(false);
         let hybrid = Arc::new(SharedHybridClock::new(Arc::clone(&env.clock)));
         let known = KnownPeers::new(opened.peers, opened.remember, &gate, &hybrid);
@@ -218,7 +213,7 @@ async fn open_storage(
     config: &NodeConfig,
     own: Option<OpenStorage>,
     failure: &FailureCell,
-) -> Result<storage::Opened, StorageError> {
+) -> Result<storage::Opened, StartError> {
     let identity = storage::Identity {
         cluster: config.cluster.clone(),
         node_id: config.node_id,
@@ -228,19 +223,24 @@ async fn open_storage(
     let cell = failure.clone();
     let on_failure: FailureHandler = Arc::new(move |error| cell.set(NodeFailure::Storage(error)));
     if let Some(open) = own {
-        return open(&identity, on_failure);
+        return Ok(open(&identity, on_failure)?);
     }
-    let options = storage::Options {
-        log_engine: config.log_engine,
-        log_blobs_max: config.log_blobs_max,
-        purpose: match config.ignore_refusal {
-            true => Purpose::RunDespiteRefusal,
-            false => Purpose::Run,
-        },
-        ..storage::Options::default()
+    let open = |purpose| {
+        let options = storage::Options {
+            log_engine: config.log_engine,
+            log_blobs_max: config.log_blobs_max,
+            purpose,
+            ..storage::Options::default()
+        };
+        storage::open_with(env, &identity, Arc::clone(&on_failure), options)
     };
-    let open = |options| storage::open_with(env, &identity, Arc::clone(&on_failure), options);
-    match open(options) {
+    if config.ignore_refusal {
+        // The effect of this flag cannot be undone, so wrong settings must be found before it.
+        let (inspected, _) = check_or_close(config, open(Purpose::Inspect)?).await?;
+        close(inspected).await;
+        return Ok(open(Purpose::RunDespiteRefusal)?);
+    }
+    match open(Purpose::Run) {
         // Other voters know how many commits this node has made, and refuse a copy that lacks some.
         Err(StorageError::Copied { directory }) if !inspect_only_voter(env).await? => {
             tracing::warn!(
@@ -248,12 +248,23 @@ async fn open_storage(
                  they run on such copies, too, locks may be lost and fencing tokens may repeat: then stop them, and start each with --first-token N, \
                  where N is greater than every token that was granted"
             );
-            open(storage::Options {
-                purpose: Purpose::RunOnCopy,
-                ..options
-            })
+            Ok(open(Purpose::RunOnCopy)?)
         }
-        opened => opened,
+        opened => Ok(opened?),
+    }
+}
+
+/// Returns the storage with its newest cluster map if the settings fit it. Otherwise closes it.
+async fn check_or_close(
+    config: &NodeConfig,
+    opened: storage::Opened,
+) -> Result<(storage::Opened, ClusterMap), StartError> {
+    match checks::check(config, &opened) {
+        Ok(map) => Ok((opened, map)),
+        Err(error) => {
+            close(opened).await;
+            Err(error)
+        }
     }
 }
 
@@ -270,15 +281,9 @@ fn own_node(config: &NodeConfig, opened: &storage::Opened) -> Result<OwnNode, St
 
 /// Whether the peers must accept this disk, although they know a later state of it.
 fn may_overrule(config: &NodeConfig, opened: &storage::Opened) -> Result<bool, StorageError> {
-    let home = storage::Home {
-        cluster_id: opened.origin.cluster().unwrap_or_default(),
-        cluster: config.cluster.clone(),
-        node_id: config.node_id,
-        partitions: config.partitions,
-    };
     // The only voter of a partition leads it without an election. If the partition has grown or moved since, the node
     // would be its second leader, and would grant the same locks.
-    if config.ignore_refusal && is_only_voter(opened, &home)? {
+    if config.ignore_refusal && is_only_voter(opened, config.node_id, config.partitions)? {
         tracing::warn!(
             "--ignore-refusal has no effect on other nodes, because this node is the only voter of a partition in this data directory. If \
              other nodes refuse it, start it on its latest data directory. If this is the latest one, or if that is lost, see \

@@ -515,9 +515,9 @@ async fn a_recovery_knows_the_first_token_of_an_earlier_one() {
     }
 }
 
-/// Symptom: the start failed at its port, but had accepted the copy. The next start needed no flag.
+/// Symptom: the start failed at its port or its peers, but had accepted the copy. The next start needed no flag.
 #[tokio::test]
-async fn ignore_refusal_has_no_effect_if_the_port_is_in_use() {
+async fn ignore_refusal_has_no_effect_if_the_settings_are_wrong() {
     let original = Single::new();
     let mut node = original.start().await;
     // A copy from the time before the founding would be accepted.
@@ -530,6 +530,10 @@ async fn ignore_refusal_has_no_effect_if_the_port_is_in_use() {
     let taken = std::net::TcpListener::bind(&copy.listen).unwrap();
     copy.refuses(&["--ignore-refusal"], &["cannot listen on"]).await;
     drop(taken);
+    copy.refuses_with(78, &[], &["is a copy"]).await;
+    let peers = format!("--peers=1={},7={}", free_address(), free_address());
+    let flags = ["--ignore-refusal", "--node-id=1", &peers];
+    copy.refuses(&flags, &["never had the nodes 7"]).await;
     copy.refuses_with(78, &[], &["is a copy"]).await;
 }
 
