@@ -10,7 +10,7 @@ pub fn refused_or_copied(node: NodeId, address: &str) -> String {
     let steps = steps_to_replace(&node.to_string(), address);
     format!(
         "{WITHOUT_REPLICAS}. In other clusters, run `kapu node list --endpoints {address}`. If it lists node {node} without `no reply`, that node runs \
-         elsewhere, and this data directory is a copy: delete it, and do not remove the node. Otherwise replace the node: {steps}"
+         elsewhere, and this data directory is a copy: do not use it, and do not remove the node. Otherwise replace the node: {steps}"
     )
 }
 
