@@ -11,6 +11,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use etcd_client::{Client, Error, LeaseGrantOptions, LeaseTimeToLiveOptions, LockOptions, LockResponse};
+use futures_util::{StreamExt as _, stream};
 use http_body_util::{BodyExt as _, Full};
 use kapu::client::proxy::{LeaseId, Proxy};
 use kapu::limits;
@@ -217,12 +218,11 @@ async fn mistakes_get_clear_errors_and_free_no_lock() {
 async fn waiting_calls_leave_streams_for_an_unlock() {
     let cluster = Cluster::start(1).await;
     let mut client = connect(&cluster, NodeId(1)).await;
-    // `observe` waits for a holder, and on a busy machine the loop takes longer than the default lease.
+    // `observe` waits for a holder, and on a busy machine the calls take longer than the default lease.
     let held = lock(client.clone(), "a", grant(&client, 86_400).await).await.unwrap();
-    let mut observers = Vec::new();
-    for _ in 0..kapu::limits::CONNECTION_WAITERS_MAX {
-        observers.push(client.observe("a").await.unwrap());
-    }
+    let calls = stream::repeat(client.election_client()).take(limits::CONNECTION_WAITERS_MAX);
+    let calls = calls.map(async |mut client| client.observe("a").await.unwrap());
+    let _observers: Vec<_> = calls.buffer_unordered(256).collect().await;
     assert_eq!(code(client.lock("a", None).await), Code::ResourceExhausted);
     client.unlock(held.key()).await.unwrap();
 }

@@ -162,7 +162,8 @@ impl Disk {
             durable.base = base;
         }
         if let Some(first) = persist.entries.first() {
-            durable.entries.retain(|entry| entry.index < first.index);
+            let kept = durable.entries.partition_point(|entry| entry.index < first.index);
+            durable.entries.truncate(kept);
         }
         durable.entries.extend(persist.entries.iter().cloned());
     }
