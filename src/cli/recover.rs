@@ -56,7 +56,6 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     let env = seams::node_env(GrpcNetwork::default(), &args.data_dir)?;
     let home = stored_home(&env).map_err(refuse)?;
     let others = other_members(&env).await.map_err(refuse)?;
-    let has_peers = !others.is_empty();
     let old = OldCluster {
         name: &home.cluster,
         id: home.cluster_id,
@@ -67,7 +66,7 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     };
     old.check_stopped(credentials).await?;
     let last = last_entries(&env).await.map_err(refuse)?;
-    note(warning(&home, &last, has_peers));
+    note(warning(&home, &last));
     if let Some(reason) = lost_commits(&env).await.map_err(refuse)? {
         note(format_args!(
             "this data directory is damaged, and may lack the last granted locks; {reason}. If a file was moved or replaced, cancel, and \
@@ -115,7 +114,7 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     Ok(Exit::Yes)
 }
 
-fn warning(home: &Home, last: &[(PartitionId, Option<Position>)], has_peers: bool) -> String {
+fn warning(home: &Home, last: &[(PartitionId, Option<Position>)]) -> String {
     let missing = match last
         .iter()
         .take(home.partitions as usize)
@@ -135,25 +134,23 @@ fn warning(home: &Home, last: &[(PartitionId, Option<Position>)], has_peers: boo
             system if system == PartitionId::system(home.partitions) => format!("system: {term}/{index}"),
             partition => format!("{partition}: {term}/{index}"),
         });
-    let last = last.collect::<Vec<_>>().join(", ");
-    let mut warning = format!(
-        "This creates a new cluster from node {}, in place of the cluster {:?} ({}).\n\
+    format!(
+        "This creates a new cluster from node {node}, in place of the cluster {name:?} ({cluster}).\n\
          - {missing}.\n\
          - If this node was off before the failure, its data is outdated, and nodes that it does not know may still run.\n\
-         - If its data is older than a start with --first-token, run this command with {FIRST_TOKEN}.",
-        home.node_id, home.cluster, home.cluster_id,
-    );
-    if has_peers {
-        warning += &format!(
-            "\n- Its last entries, as partition: term/index, are {last}. If the disks of several nodes remain, compare this line on all of them: run this \
-             command there, and do not confirm. For each partition, the higher term is newer; if the terms are equal, the higher index. Recover the node \
-             that is newest in all partitions. If there is none, each choice loses locks.\n\
-             - Locks that were stored only on the other nodes are lost, and locks that were released there may be held again.\n\
-             - The other nodes must never start again: delete their data directories. If a majority of the nodes can be started, start them instead.\n\
-             - Do this on one node only."
-        );
-    }
-    warning
+         - If its data is older than a start with --first-token, run this command with {FIRST_TOKEN}.\n\
+         If the cluster has ever had other nodes:\n\
+         - The last entries of this node, as partition: term/index, are {last}. If the disks of several nodes remain, compare this line on all of them: run this \
+         command there, and do not confirm. For each partition, the higher term is newer; if the terms are equal, the higher index. Recover the node \
+         that is newest in all partitions. If there is none, each choice loses locks.\n\
+         - Locks that were stored only on the other nodes are lost, and locks that were released there may be held again.\n\
+         - The other nodes must never start again: delete their data directories. If a majority of the nodes can be started, start them instead.\n\
+         - Do this on one node only.",
+        node = home.node_id,
+        last = last.collect::<Vec<_>>().join(", "),
+        name = home.cluster,
+        cluster = home.cluster_id,
+    )
 }
 
 /// Asks the user for confirmation.

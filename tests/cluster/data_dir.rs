@@ -479,7 +479,6 @@ async fn a_recovery_keeps_the_saved_locks_of_lost_commits() {
     let said = stderr(&output);
     assert_eq!(output.status.code(), Some(0), "{said}");
     assert_eq!(said.matches("may lack the last granted locks").count(), 1, "{said}");
-    assert!(!said.contains("other nodes"), "{said}");
     // The header and one frame are left. The entries of the recovery must not depend on the rest.
     wal.set_len(32 + 24 + 4096).unwrap();
     let _node = single.start().await;
