@@ -238,7 +238,8 @@ fn not_started(error: StartError) -> Failure {
             | StorageError::Refused { .. }
             | StorageError::Copied { .. }
             | StorageError::Newer { .. },
-        ) => Exit::NeedsOperator,
+        )
+        | StartError::TooOld(_) => Exit::NeedsOperator,
         _ => Exit::No,
     };
     Failure::new(exit, error)

@@ -3,18 +3,61 @@
 //! They come before other nodes are contacted: those would believe a wrong address.
 
 use crate::config::{NodeConfig, check_reachable};
-use crate::map::ClusterMap;
+use crate::map::{ClusterMap, TooOld};
 use crate::node::StartError;
-use crate::node::recovery::{newest_map, newest_members};
+use crate::node::recovery::{close, is_only_voter, newest_map, newest_members};
 use crate::raft::Membership;
 use crate::storage::{Opened, Origin};
-use crate::types::{NodeId, PartitionId, list_nodes};
+use crate::types::{FeatureLevel, NodeId, PartitionId, list_nodes};
 
-/// Checks all settings. Returns the newest cluster map of the storage.
+/// What [`inspect`] has found in a data directory.
+pub struct Inspection {
+    /// Whether the node is a member of a cluster, and the only voter of some partition.
+    pub is_only_voter: bool,
+}
+
+/// Checks the settings against a storage that is open only for that, and closes it.
+///
+/// # Errors
+/// As [`check_or_close`] and [`check_level`].
+pub async fn inspect(config: &NodeConfig, opened: Opened) -> Result<Inspection, StartError> {
+    let (opened, map) = check_or_close(config, opened).await?;
+    let is_member = opened.origin.cluster().is_some();
+    let is_alone = is_only_voter(&opened, config.node_id, config.partitions);
+    close(opened).await;
+    // A running node checks the level only when it is applied, because its entry may never be committed.
+    check_level(config.level, &map)?;
+    Ok(Inspection {
+        is_only_voter: is_member && is_alone?,
+    })
+}
+
+/// Returns the storage with its newest cluster map if the settings fit it. Otherwise closes it.
 ///
 /// # Errors
 /// [`StartError`] for the first setting that does not fit.
-pub fn check(config: &NodeConfig, opened: &Opened) -> Result<ClusterMap, StartError> {
+pub async fn check_or_close(config: &NodeConfig, opened: Opened) -> Result<(Opened, ClusterMap), StartError> {
+    match check(config, &opened) {
+        Ok(map) => Ok((opened, map)),
+        Err(error) => {
+            close(opened).await;
+            Err(error)
+        }
+    }
+}
+
+/// Checks that a node with the level `node` can use `map`.
+///
+/// # Errors
+/// [`TooOld`] with both levels.
+pub fn check_level(node: FeatureLevel, map: &ClusterMap) -> Result<(), TooOld> {
+    match map.level {
+        cluster if cluster > node => Err(TooOld { node, cluster }),
+        _ => Ok(()),
+    }
+}
+
+fn check(config: &NodeConfig, opened: &Opened) -> Result<ClusterMap, StartError> {
     let map = newest_map(opened, PartitionId::system(config.partitions))?;
     let members = newest_members(opened, config.node_id, config.partitions)?;
     check_strangers(config, &opened.origin, &map, &members)?;

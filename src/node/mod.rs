@@ -171,6 +171,10 @@ pub enum StartError {
     /// The peer address cannot be used.
     #[error(transparent)]
     Network(#[from] NetworkError),
+    /// The data directory has a feature level that this node does not support. A running node reports this, too:
+    /// [`NodeFailure::TooOld`].
+    #[error(transparent)]
+    TooOld(#[from] TooOld),
     /// The settings contain nodes that were never in the cluster of the data directory.
     #[error(
         "the data directory belongs to cluster {cluster} with the nodes {members}, which never had the nodes {strangers} of --peers. After `kapu restore`, \

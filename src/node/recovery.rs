@@ -44,7 +44,7 @@ pub enum RecoverError {
     /// The state of a partition shows that the start for the missing partitions is too low.
     #[error(
         "--first-token is too low: partition {0} has granted greater tokens already, and the missing partitions may have, too. \
-         An interrupted recovery has also raised the tokens. Give a much greater number; this attempt has changed nothing"
+         An interrupted recovery has also raised the tokens. Give a much greater number; this attempt has not started a recovery"
     )]
     StartTooLow(PartitionId),
     /// The data directory cannot be read or written.
@@ -74,18 +74,7 @@ pub async fn other_members(env: &Env) -> Result<BTreeMap<NodeId, String>, Recove
     Ok(others.map(|(node, known)| (node, known.client_address)).collect())
 }
 
-/// Whether the node on the data directory of `env` is the only voter of some partition. A start on a copy asks this.
-pub(super) async fn inspect_only_voter(env: &Env) -> Result<bool, StorageError> {
-    let (_, Some(home)) = storage::prepare(env)? else {
-        return Ok(false);
-    };
-    let opened = inspect(env, &home)?;
-    let result = is_only_voter(&opened, home.node_id, home.partitions);
-    close(opened).await;
-    result
-}
-
-/// The same for a storage that is open.
+/// Whether `node` is the only voter of some partition on its storage.
 pub(super) fn is_only_voter(opened: &Opened, node: NodeId, partitions: u32) -> Result<bool, StorageError> {
     let is_alone = |partition| {
         Ok(Ending::read(opened, node, partitions, partition)?

@@ -10,7 +10,6 @@ use crate::clock::{BoxFuture, Clock};
 use crate::config::{ConfigError, NodeConfig};
 use crate::env::Env;
 use crate::hlc::SharedHybridClock;
-use crate::map::{ClusterMap, TooOld};
 use crate::network::gate::{End, Phase};
 use crate::network::{Founding, Gate, Inbound, OwnNode, Peers, Roster};
 use crate::node::backup::Backups;
@@ -21,7 +20,7 @@ use crate::node::handle::Inner;
 use crate::node::join::map_node;
 use crate::node::map::{self, OnMap};
 use crate::node::partitions::ActorStart;
-use crate::node::recovery::{close, inspect_only_voter, is_only_voter};
+use crate::node::recovery::is_only_voter;
 use crate::node::roster::NodeRoster;
 use crate::node::{Node, NodeFailure, NodeHandle, Running, StartError, checks, housekeeping, ticker};
 use crate::partition::actor::{OnFailure, OnMembers};
@@ -59,7 +58,7 @@ impl NodeBuilder {
         let (env, config) = (self.env, self.config.checked()?);
         let failure = FailureCell::new();
         let opened = open_storage(&env, &config, self.storage, &failure).await?;
-        let (opened, logged_map) = check_or_close(&config, opened).await?;
+        let (opened, logged_map) = checks::check_or_close(&config, opened).await?;
         let own = own_node(&config, &opened)?;
         let gate = gate(&config, &opened, &failure);
         let (stop, stopped) = watch::channel(false);
@@ -234,15 +233,15 @@ async fn open_storage(
         };
         storage::open_with(env, &identity, Arc::clone(&on_failure), options)
     };
+    // A start makes a copy the original, and that cannot be undone. So wrong settings must be found before it.
+    let inspect = async || checks::inspect(config, open(Purpose::Inspect)?).await;
     if config.ignore_refusal {
-        // The effect of this flag cannot be undone, so wrong settings must be found before it.
-        let (inspected, _) = check_or_close(config, open(Purpose::Inspect)?).await?;
-        close(inspected).await;
+        inspect().await?;
         return Ok(open(Purpose::RunDespiteRefusal)?);
     }
     match open(Purpose::Run) {
         // Other voters know how many commits this node has made, and refuse a copy that lacks some.
-        Err(StorageError::Copied { directory }) if !inspect_only_voter(env).await? => {
+        Err(StorageError::Copied { directory }) if !inspect().await?.is_only_voter => {
             tracing::warn!(
                 "{directory} is a copy of a data directory whose node was running or had crashed. The other nodes check that it is complete. If \
                  they run on such copies, too, locks may be lost and fencing tokens may repeat: then stop them, and start each with --first-token N, \
@@ -251,20 +250,6 @@ async fn open_storage(
             Ok(open(Purpose::RunOnCopy)?)
         }
         opened => Ok(opened?),
-    }
-}
-
-/// Returns the storage with its newest cluster map if the settings fit it. Otherwise closes it.
-async fn check_or_close(
-    config: &NodeConfig,
-    opened: storage::Opened,
-) -> Result<(storage::Opened, ClusterMap), StartError> {
-    match checks::check(config, &opened) {
-        Ok(map) => Ok((opened, map)),
-        Err(error) => {
-            close(opened).await;
-            Err(error)
-        }
     }
 }
 
@@ -307,11 +292,8 @@ fn on_members(roster: &Arc<NodeRoster>, gate: &Gate, system: PartitionId) -> OnM
 fn on_map(exchange: &Arc<Exchange>, remember: &Remember, supported: FeatureLevel, failure: FailureCell) -> OnMap {
     let (exchange, remember) = (Arc::clone(exchange), Arc::clone(remember));
     Arc::new(move |map| {
-        if map.level > supported {
-            failure.set(NodeFailure::TooOld(TooOld {
-                node: supported,
-                cluster: map.level,
-            }));
+        if let Err(too_old) = checks::check_level(supported, &map) {
+            failure.set(NodeFailure::TooOld(too_old));
         }
         if map.level > exchange.roster.map().level {
             tracing::info!("the cluster uses feature level {}; it never goes back", map.level);

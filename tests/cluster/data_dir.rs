@@ -515,13 +515,19 @@ async fn a_recovery_knows_the_first_token_of_an_earlier_one() {
     }
 }
 
-/// Symptom: the start failed at its port or its peers, but had accepted the copy. The next start needed no flag.
+/// Symptom: the start failed at a wrong setting, but had accepted the copy. The next start needed no flag.
 #[tokio::test]
 async fn ignore_refusal_has_no_effect_if_the_settings_are_wrong() {
     let original = Single::new();
     let mut node = original.start().await;
     // A copy from the time before the founding would be accepted.
     original.token("before").await;
+    until("the feature level has risen", async || {
+        let output = run(kapu().args(["status", "--output=json", "--endpoints", &original.listen])).await;
+        let status: serde_json::Value = serde_json::from_slice(&output.stdout).ok()?;
+        (status["feature_level"].as_u64()? > 1).then_some(())
+    })
+    .await;
     node.kill();
     let copy = original.copy();
     if !can_recognize_copies() {
@@ -534,6 +540,9 @@ async fn ignore_refusal_has_no_effect_if_the_settings_are_wrong() {
     let peers = format!("--peers=1={},7={}", free_address(), free_address());
     let flags = ["--ignore-refusal", "--node-id=1", &peers];
     copy.refuses(&flags, &["never had the nodes 7"]).await;
+    copy.refuses_with(78, &[], &["is a copy"]).await;
+    let flags = ["--ignore-refusal", "--feature-level=1"];
+    copy.refuses_with(78, &flags, &["supports only level 1"]).await;
     copy.refuses_with(78, &[], &["is a copy"]).await;
 }
 

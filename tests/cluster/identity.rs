@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use crate::data_dir::{can_recognize_copies, copy_directory};
 use crate::harness::{Cluster, PARTITIONS, free_address};
 use crate::ledger::HELD;
-use crate::process::{stderr, until};
+use crate::process::{kapu, run, stderr, until};
 use crate::requests::{Direct, holder, must_lock, name, owner, try_lock};
 
 /// Symptom: two nodes that had founded their cluster again ended, and did not start any more, although their disks
@@ -290,6 +290,10 @@ async fn a_member_starts_on_a_copy_that_was_made_after_its_crash() {
     let (id, spare) = (NodeId(2), Cluster::planned(3, PARTITIONS));
     cluster.kill(id);
     replace_by_copy(&cluster, &spare, id);
+    // A start with wrong settings must not use up the warning.
+    let without_peers = ["serve", "--listen", cluster.endpoint(id), "--data-dir"];
+    let said = stderr(&run(kapu().args(without_peers).arg(cluster.data_dir(id))).await);
+    assert!(said.contains("does not listen for peers"), "{said}");
     cluster.start_node(id);
     cluster.kill(NodeId(1));
     must_lock(&cluster.client().await, &name("needs"), &owner("the copy"), HELD).await;
