@@ -45,6 +45,7 @@ pub struct ServeArgs {
     #[arg(long, env = "KAPU_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     /// Start even if this data directory was refused as an outdated copy. Give it once, if the refusal was a mistake.
+    /// This cannot be undone: if the copy is outdated, locks are lost and fencing tokens can repeat.
     #[arg(long)]
     ignore_refusal: bool,
     /// Stop when stdin ends, which happens when the parent process dies.
@@ -190,6 +191,15 @@ fn leads_to(address: &str, listen: &str) -> bool {
 fn with_stored(mut config: ServeConfig, env: &Env) -> Result<ServeConfig, Failure> {
     let home = match config.data_dir.exists() {
         true => storage::prepare(env).map_err(|error| not_started(error.into()))?.1,
+        false if config.node.ignore_refusal => {
+            let directory = config.data_dir.display();
+            return Err(Failure::new(
+                Exit::Usage,
+                format_args!(
+                    "there is no data directory {directory}, but --ignore-refusal needs one; correct --data-dir"
+                ),
+            ));
+        }
         false => None,
     };
     check_cluster_id(&config, home.as_ref())?;

@@ -546,6 +546,16 @@ async fn ignore_refusal_has_no_effect_if_the_settings_are_wrong() {
     copy.refuses_with(78, &[], &["is a copy"]).await;
 }
 
+/// Symptom: a mistyped directory became a new cluster, whose tokens started at 1.
+#[tokio::test]
+async fn ignore_refusal_does_not_create_a_data_directory() {
+    let single = Single::new();
+    single
+        .refuses_with(2, &["--ignore-refusal"], &["there is no data directory"])
+        .await;
+    assert!(!single.data().exists());
+}
+
 /// Symptom: only a start that failed had the warning, and the next one repeated tokens without it.
 #[tokio::test]
 async fn a_copy_that_was_made_after_a_clean_stop_has_a_warning_until_it_is_used() {
