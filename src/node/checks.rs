@@ -5,31 +5,25 @@
 use crate::config::{NodeConfig, check_reachable};
 use crate::map::{ClusterMap, TooOld};
 use crate::node::StartError;
-use crate::node::recovery::{close, is_only_voter, newest_map, newest_members};
+use crate::node::recovery::{is_only_voter, newest_map, newest_members};
 use crate::raft::Membership;
 use crate::storage::{Opened, Origin};
 use crate::types::{FeatureLevel, NodeId, PartitionId, list_nodes};
 
-/// What [`inspect`] has found in a data directory.
-pub struct Inspection {
-    /// Whether the node is a member of a cluster, and the only voter of some partition.
-    pub is_only_voter: bool,
-}
-
-/// Checks the settings against a storage that is open only for that, and closes it.
+/// Checks the settings before a start, against a storage that is open only for that, and closes it. Returns whether the
+/// node is a member of a cluster and the only voter of some partition.
 ///
 /// # Errors
 /// As [`check_or_close`] and [`check_level`].
-pub async fn inspect(config: &NodeConfig, opened: Opened) -> Result<Inspection, StartError> {
+pub async fn check_before_start(config: &NodeConfig, opened: Opened) -> Result<bool, StartError> {
     let (opened, map) = check_or_close(config, opened).await?;
     let is_member = opened.origin.cluster().is_some();
     let is_alone = is_only_voter(&opened, config.node_id, config.partitions);
-    close(opened).await;
-    // A running node checks the level only when it is applied, because its entry may never be committed.
+    opened.close().await;
+    // A normal start waits until the level is applied, which is too late here. So this also refuses a level that is in
+    // the log but not committed.
     check_level(config.level, &map)?;
-    Ok(Inspection {
-        is_only_voter: is_member && is_alone?,
-    })
+    Ok(is_member && is_alone?)
 }
 
 /// Returns the storage with its newest cluster map if the settings fit it. Otherwise closes it.
@@ -40,7 +34,7 @@ pub async fn check_or_close(config: &NodeConfig, opened: Opened) -> Result<(Open
     match check(config, &opened) {
         Ok(map) => Ok((opened, map)),
         Err(error) => {
-            close(opened).await;
+            opened.close().await;
             Err(error)
         }
     }
@@ -61,12 +55,12 @@ fn check(config: &NodeConfig, opened: &Opened) -> Result<ClusterMap, StartError>
     let map = newest_map(opened, PartitionId::system(config.partitions))?;
     let members = newest_members(opened, config.node_id, config.partitions)?;
     check_strangers(config, &opened.origin, &map, &members)?;
-    check_peers(config, &members)?;
+    check_own_address(config, &members)?;
     Ok(map)
 }
 
 /// Checks that the other members can reach this node.
-fn check_peers(config: &NodeConfig, members: &Membership) -> Result<(), StartError> {
+fn check_own_address(config: &NodeConfig, members: &Membership) -> Result<(), StartError> {
     let mut others = members.members().clone();
     others.remove(&config.node_id);
     if config.peer_listen.is_none() && !others.is_empty() {
@@ -88,10 +82,11 @@ fn check_strangers(
     map: &ClusterMap,
     members: &Membership,
 ) -> Result<(), StartError> {
-    let (Origin::Member(founded), members) = (origin, members.members()) else {
+    let Origin::Member(founded) = origin else {
         return Ok(());
     };
-    // If the node stopped soon after its admission, it does not know the cluster yet.
+    let members = members.members();
+    // If the node stopped soon after its admission, it does not know the cluster yet. A founder needs no map for that.
     if members.is_empty() || !(map.is_founded() || founded.disks.contains_key(&config.node_id)) {
         return Ok(());
     }

@@ -44,7 +44,7 @@ pub enum RecoverError {
     /// The state of a partition shows that the start for the missing partitions is too low.
     #[error(
         "--first-token is too low: partition {0} has granted greater tokens already, and the missing partitions may have, too. \
-         An interrupted recovery has also raised the tokens. Give a much greater number; this attempt has not started a recovery"
+         An earlier, interrupted recovery may also have raised them. Run the command again with a much greater number"
     )]
     StartTooLow(PartitionId),
     /// The data directory cannot be read or written.
@@ -69,7 +69,7 @@ pub async fn other_members(env: &Env) -> Result<BTreeMap<NodeId, String>, Recove
     let home = stored_home(env)?;
     let opened = inspect(env, &home)?;
     let map = newest_map(&opened, PartitionId::system(home.partitions));
-    close(opened).await;
+    opened.close().await;
     let others = map?.nodes.into_iter().filter(|(node, _)| *node != home.node_id);
     Ok(others.map(|(node, known)| (node, known.client_address)).collect())
 }
@@ -103,7 +103,7 @@ pub async fn last_entries(env: &Env) -> Result<Vec<(PartitionId, Option<Position
         Ok((partition, is_complete.then_some(last)))
     };
     let entries = PartitionId::all(home.partitions).map(last).collect();
-    close(opened).await;
+    opened.close().await;
     entries
 }
 
@@ -114,7 +114,7 @@ pub async fn last_entries(env: &Env) -> Result<Vec<(PartitionId, Option<Position
 pub async fn lost_commits(env: &Env) -> Result<Option<String>, RecoverError> {
     match open(env, &stored_home(env)?, Purpose::FindLoss, Arc::new(|_| ())) {
         Ok(opened) => {
-            close(opened).await;
+            opened.close().await;
             Ok(None)
         }
         Err(StorageError::LostCommits { file, reason }) => Ok(Some(format!("{file}: {reason}"))),
@@ -171,11 +171,11 @@ pub(super) async fn rewrite<E: From<StorageError>>(
         Arc::new(move |error| drop(seen.set(error))),
     )?;
     let result = change(&opened).await;
-    close(opened).await;
+    opened.close().await;
     // The first storage error is more useful than the error of the write that was not completed.
     failure.get().map_or(result, |error| Err(error.clone().into()))?;
     // A later recovery accepts the loss of commits only after the last start. These writes must never be lost.
-    close(open(env, home, Purpose::Recover, Arc::new(|_| ()))?).await;
+    open(env, home, Purpose::Recover, Arc::new(|_| ()))?.close().await;
     Ok(())
 }
 
@@ -183,7 +183,7 @@ pub(super) async fn rewrite<E: From<StorageError>>(
 async fn check_voter(env: &Env, home: &Home, machines: &NewMachine) -> Result<(), RecoverError> {
     let opened = inspect(env, home)?;
     let result = check_partitions(&opened, home, machines);
-    close(opened).await;
+    opened.close().await;
     result
 }
 
@@ -258,19 +258,6 @@ fn open(env: &Env, home: &Home, purpose: Purpose, on_failure: FailureHandler) ->
         ..storage::Options::default()
     };
     storage::open_with(env, &identity, on_failure, options)
-}
-
-/// Returns when all files are closed.
-pub(super) async fn close(opened: Opened) {
-    let Opened {
-        log,
-        state,
-        remember,
-        closed,
-        ..
-    } = opened;
-    drop((log, state, remember));
-    closed.await;
 }
 
 /// The cluster map after all entries of the log, committed or not.

@@ -58,6 +58,7 @@ impl NodeBuilder {
         let (env, config) = (self.env, self.config.checked()?);
         let failure = FailureCell::new();
         let opened = open_storage(&env, &config, self.storage, &failure).await?;
+        // Most starts have not checked their settings yet.
         let (opened, logged_map) = checks::check_or_close(&config, opened).await?;
         let own = own_node(&config, &opened)?;
         let gate = gate(&config, &opened, &failure);
@@ -207,6 +208,8 @@ fn end_doubts(gate: Gate, clock: Arc<dyn Clock>, stopped: watch::Receiver<bool>)
     })
 }
 
+/// Opens the storage, and counts a start in it. After that, a copy is no longer recognized as one, and
+/// `ignore_refusal` has deleted the stored refusal. So in these cases, the settings are checked first.
 async fn open_storage(
     env: &Env,
     config: &NodeConfig,
@@ -233,24 +236,26 @@ async fn open_storage(
         };
         storage::open_with(env, &identity, Arc::clone(&on_failure), options)
     };
-    // A start makes a copy the original, and that cannot be undone. So wrong settings must be found before it.
-    let inspect = async || checks::inspect(config, open(Purpose::Inspect)?).await;
+    let check = async || checks::check_before_start(config, open(Purpose::Inspect)?).await;
     if config.ignore_refusal {
-        inspect().await?;
+        check().await?;
         return Ok(open(Purpose::RunDespiteRefusal)?);
     }
-    match open(Purpose::Run) {
-        // Other voters know how many commits this node has made, and refuse a copy that lacks some.
-        Err(StorageError::Copied { directory }) if !inspect().await?.is_only_voter => {
-            tracing::warn!(
-                "{directory} is a copy of a data directory whose node was running or had crashed. The other nodes check that it is complete. If \
-                 they run on such copies, too, locks may be lost and fencing tokens may repeat: then stop them, and start each with --first-token N, \
-                 where N is greater than every token that was granted"
-            );
-            Ok(open(Purpose::RunOnCopy)?)
-        }
-        opened => Ok(opened?),
+    let directory = match open(Purpose::Run) {
+        Err(StorageError::Copied { directory }) => directory,
+        opened => return Ok(opened?),
+    };
+    let is_only_voter = check().await?;
+    if is_only_voter {
+        return Err(StorageError::Copied { directory }.into());
     }
+    // Other voters know how many commits this node has made, and refuse a copy that lacks some.
+    tracing::warn!(
+        "{directory} is a copy of a data directory whose node was running or had crashed. The other nodes check that it is complete. If \
+         they run on such copies, too, locks may be lost and fencing tokens may repeat: then stop them, and start each with --first-token N, \
+         where N is greater than every token that was granted"
+    );
+    Ok(open(Purpose::RunOnCopy)?)
 }
 
 /// What this node says of itself to its peers.
@@ -270,7 +275,7 @@ fn may_overrule(config: &NodeConfig, opened: &storage::Opened) -> Result<bool, S
     // would be its second leader, and would grant the same locks.
     if config.ignore_refusal && is_only_voter(opened, config.node_id, config.partitions)? {
         tracing::warn!(
-            "--ignore-refusal has no effect on other nodes, because this node is the only voter of a partition in this data directory. If \
+            "with --ignore-refusal, other nodes still check this node, because it is the only voter of a partition in this data directory. If \
              other nodes refuse it, start it on its latest data directory. If this is the latest one, or if that is lost, see \
              \"An only voter is refused\" in OPERATIONS.md"
         );

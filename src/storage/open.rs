@@ -113,6 +113,14 @@ pub struct Opened {
     pub closed: BoxFuture<'static, ()>,
 }
 
+impl Opened {
+    /// Returns when all files are closed. Other handles of the stores delay that.
+    pub async fn close(self) {
+        drop((self.log, self.state, self.remember));
+        self.closed.await;
+    }
+}
+
 /// The names of the data files. This includes those of all log engines; a directory has those of only one.
 pub fn file_names() -> impl Iterator<Item = &'static str> {
     let engines = LogEngine::ALL.map(LogEngine::file);

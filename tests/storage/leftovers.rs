@@ -19,12 +19,6 @@ fn open(disk_state: &DiskState) -> Opened {
     storage::open_with(&env, &identity(2), no_failure(), small_options()).unwrap()
 }
 
-async fn close(opened: Opened) {
-    let Opened { log, state, closed, .. } = opened;
-    drop((log, state));
-    closed.await;
-}
-
 /// Submits all operations, and returns as soon as the last one is completed.
 async fn run(state: &dyn StateStore, ops: Vec<StateOp>) {
     for op in ops {
@@ -73,13 +67,13 @@ fn leftovers_go_a_few_at_a_time_also_after_a_restart() {
             vec![write(1, 33), stage(5, 2), StateOp::Install(mark(5))],
         )
         .await;
-        close(opened).await;
+        opened.close().await;
         let mut left = vec![leftovers(&disk_state)];
         assert!(left[0] > 20, "{} rows are left when it is installed", left[0]);
         while left.last() != Some(&0) {
             let opened = open(&disk_state);
             run(&*opened.state, vec![write(left.len() as u64 + 5, 1)]).await;
-            close(opened).await;
+            opened.close().await;
             left.push(leftovers(&disk_state));
         }
         let steps = left.windows(2).map(|pair| pair[0] - pair[1]);
@@ -117,10 +111,10 @@ fn leftovers_go_while_nothing_is_written_and_take_nothing_along() {
         let (_, after) = disk_state.operations();
         assert_eq!(before, after, "once they are gone, the disk is left alone");
         assert_eq!(StateModel::found(&*opened.state, P).unwrap(), expected);
-        close(opened).await;
+        opened.close().await;
         assert_eq!(leftovers(&disk_state), 0);
         let opened = open(&disk_state);
         assert_eq!(StateModel::found(&*opened.state, P).unwrap(), expected);
-        close(opened).await;
+        opened.close().await;
     });
 }

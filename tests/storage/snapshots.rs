@@ -84,7 +84,7 @@ fn the_state_on_redb_agrees_with_the_model_also_when_it_is_reopened() {
                 workload.step(&*opened.state, &mut rng).await;
                 if rng.random_bool(0.05) {
                     workload.snapshots.clear();
-                    close(opened).await;
+                    opened.close().await;
                     opened = open(&disk_state);
                 }
             }
@@ -92,7 +92,7 @@ fn the_state_on_redb_agrees_with_the_model_also_when_it_is_reopened() {
             for _ in 0..100 {
                 tokio::task::yield_now().await;
             }
-            close(opened).await;
+            opened.close().await;
             assert_eq!(leftovers(&disk_state), 0);
             assert!(workload.installs > 0 && workload.overtaken > 0);
         }
@@ -102,12 +102,6 @@ fn the_state_on_redb_agrees_with_the_model_also_when_it_is_reopened() {
 fn open(disk_state: &DiskState) -> Opened {
     let env = env_with_tasks(disk_state.boot(None));
     storage::open_with(&env, &identity(PARTITIONS), no_failure(), small_options()).unwrap()
-}
-
-async fn close(opened: Opened) {
-    let Opened { log, state, closed, .. } = opened;
-    drop((log, state));
-    closed.await;
 }
 
 #[test]
