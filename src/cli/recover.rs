@@ -137,9 +137,10 @@ fn warning(home: &Home, last: &[(PartitionId, Option<Position>)]) -> String {
     format!(
         "This creates a new cluster from node {node}, in place of the cluster {name:?} ({cluster}).\n\
          - {missing}.\n\
-         - If this node was off before the failure, its data is outdated, and nodes that it does not know may still run.\n\
-         - If its data is older than a start with --first-token, run this command with {FIRST_TOKEN}.\n\
+         - If this node was off before the failure, its data is outdated.\n\
+         - If this data was saved before a start with --first-token, run this command with {FIRST_TOKEN}.\n\
          If the cluster has ever had other nodes:\n\
+         - Nodes that this one does not know may still run.\n\
          - The last entries of this node, as partition: term/index, are {last}. If the disks of several nodes remain, compare this line on all of them: run this \
          command there, and do not confirm. For each partition, the higher term is newer; if the terms are equal, the higher index. Recover the node \
          that is newest in all partitions. If there is none, each choice loses locks.\n\

@@ -318,7 +318,7 @@ impl Gate {
     pub fn stop_as_copy(&self, refusal: &Refusal) {
         if refusal.cluster == self.cluster() {
             let why = format!(
-                "{refusal}. If this data directory is a copy, delete it, and do not remove the node from the cluster. To add another node, use an empty \
+                "{refusal}. If this data directory is a copy, do not use it, and do not remove the node from the cluster. To add another node, use an empty \
                  data directory and `kapu serve --join {}`",
                 refusal.client_address
             );

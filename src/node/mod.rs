@@ -171,16 +171,16 @@ pub enum StartError {
     /// The peer address cannot be used.
     #[error(transparent)]
     Network(#[from] NetworkError),
-    /// The data directory has a feature level that this node does not support. A running node reports this, too:
-    /// [`NodeFailure::TooOld`].
+    /// The data directory has a feature level that this node does not support. Only on a copy, or with
+    /// [`crate::config::NodeConfig::ignore_refusal`]; other nodes start, and fail with [`NodeFailure::TooOld`].
     #[error(transparent)]
     TooOld(#[from] TooOld),
     /// The settings contain nodes that were never in the cluster of the data directory.
     #[error(
-        "the data directory belongs to cluster {cluster} with the nodes {members}, which never had the nodes {strangers} of --peers. After `kapu restore`, \
-         start this one node without --peers, and all others with empty data directories and --join. To add this node \
-         to the cluster of those nodes, start it with an empty data directory and `kapu serve --join ADDR`, where ADDR is one of them. To start it in the \
-         cluster of the data directory, remove them from --peers; also if they joined that cluster while this node was down"
+        "the data directory belongs to cluster {cluster} with the nodes {members}, which never had the nodes {strangers} of --peers. To start this node in the \
+         cluster of the data directory, remove them from --peers; also if they joined that cluster while this node was down. To add it \
+         to the cluster of those nodes, start it with an empty data directory and `kapu serve --join ADDR`, where ADDR is one of them. After `kapu restore`, \
+         start this one node without --peers, and all others with empty data directories and --join"
     )]
     Strangers {
         /// The cluster of the data directory.
