@@ -391,7 +391,7 @@ pub mod locker_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TryLockSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::services::SmallCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -434,7 +434,7 @@ pub mod locker_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TryExtendLockSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::services::SmallCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -477,7 +477,7 @@ pub mod locker_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UnlockSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::services::SmallCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -520,7 +520,7 @@ pub mod locker_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetLockSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::services::SmallCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -569,7 +569,7 @@ pub mod locker_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = BatchClientLockRequestsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::services::SmallCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,

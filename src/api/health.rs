@@ -7,7 +7,6 @@ use axum::extract::Extension;
 use axum::routing::get;
 use futures_util::stream;
 use http::StatusCode;
-use tonic::service::Routes;
 use tonic::{Request, Response, Status, async_trait};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
@@ -15,6 +14,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use super::Backend;
 use super::entrance::{Entrance, Replies};
+use super::services::route;
 use crate::clock::{Clock, SystemClock};
 use crate::limits;
 
@@ -34,12 +34,9 @@ const SERVICES: [&str; 9] = [
 ];
 
 pub fn router() -> Router {
-    Router::new().route("/livez", get("ok\n")).route("/readyz", get(readyz))
-}
-
-pub fn add(routes: Routes) -> Routes {
-    let health = HealthServer::new(HealthApi);
-    routes.add_service(health.max_decoding_message_size(limits::REQUEST_BYTES_MAX))
+    route(HealthServer::new(HealthApi).max_decoding_message_size(limits::REQUEST_BYTES_MAX))
+        .route("/livez", get("ok\n"))
+        .route("/readyz", get(readyz))
 }
 
 /// What an unknown client learns at this path with `--open-probes`: the status without the reason.

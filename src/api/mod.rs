@@ -27,6 +27,7 @@ mod page;
 mod port;
 mod principal;
 mod rest;
+mod services;
 mod streams;
 mod telemetry;
 #[cfg(test)]
@@ -35,10 +36,8 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::Request;
-use axum::middleware::map_request;
+use axum::Router;
 use axum::response::{IntoResponse, Response};
-use http::{StatusCode, Version};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic::Status;
@@ -59,6 +58,7 @@ use entrance::Entrance;
 use forced::Pipelines;
 pub use metrics::Exporter;
 use port::{Guarded, Port};
+use services::route;
 
 /// A client is disconnected if it does not reply to a keep-alive ping: sent after this time, with the same timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
@@ -136,38 +136,24 @@ impl Listener {
 
 /// Everything that the port for clients serves.
 fn routes(options: &Options) -> Routes {
-    let http = rest::router().merge(kahuna::router()).merge(health::router());
-    let http = http
-        .merge(metrics::router())
-        .merge(page::router())
-        .method_not_allowed_fallback(rest::wrong_method)
-        .fallback(unknown_path);
-    let mut routes = Routes::from(axum::Router::new());
-    for add in [grpc::add, etcd::add, kahuna::add, health::add] {
-        routes = add(routes);
-    }
-    if options.reflection {
-        routes = add_reflection(routes);
-    }
-    let grpc = routes.into_axum_router().route_layer(map_request(require_http2));
-    Routes::from(http.merge(grpc))
+    let protocols = [grpc::router(), rest::router(), etcd::router(), kahuna::router()];
+    let others = [health::router(), metrics::router(), page::router()];
+    let all = (protocols.into_iter().chain(others))
+        .chain(options.reflection.then(reflection))
+        .fold(Router::new(), Router::merge);
+    Routes::from(
+        all.method_not_allowed_fallback(rest::wrong_method)
+            .fallback(unknown_path),
+    )
 }
 
 /// What other nodes may forward to the port for peers.
 fn forwarded_routes() -> Routes {
-    grpc::add(Routes::default())
-}
-
-/// With HTTP/1.1, nothing would end a gRPC call whose body never arrives.
-async fn require_http2(request: Request) -> Result<Request, (StatusCode, &'static str)> {
-    match request.version() {
-        Version::HTTP_2 => Ok(request),
-        _ => Err((StatusCode::HTTP_VERSION_NOT_SUPPORTED, "gRPC needs HTTP/2\n")),
-    }
+    Routes::from(Routes::default().into_axum_router().merge(grpc::router()))
 }
 
 /// Tools use either of its two versions.
-fn add_reflection(routes: Routes) -> Routes {
+fn reflection() -> Router {
     let builder = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(include_bytes!("../../proto/generated.binpb"))
@@ -175,9 +161,8 @@ fn add_reflection(routes: Routes) -> Routes {
     };
     let new = builder().build_v1().expect("the descriptors are generated");
     let old = builder().build_v1alpha().expect("the descriptors are generated");
-    routes
-        .add_service(new.max_decoding_message_size(limits::REQUEST_BYTES_MAX))
-        .add_service(old.max_decoding_message_size(limits::REQUEST_BYTES_MAX))
+    route(new.max_decoding_message_size(limits::REQUEST_BYTES_MAX))
+        .merge(route(old.max_decoding_message_size(limits::REQUEST_BYTES_MAX)))
 }
 
 async fn unknown_path(request: http::request::Parts) -> Response {

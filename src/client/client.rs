@@ -282,7 +282,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Unreachable`] if too few endpoints reply within the timeout, and [`ClientError::WhichCluster`].
     pub async fn cluster(&self) -> Result<Option<ClusterId>, ClientError> {
-        if !self.core.cluster.initialized() {
+        if self.must_find_cluster() {
             self.find_cluster(self.timeout).await?;
         }
         Ok(self.core.known_cluster())

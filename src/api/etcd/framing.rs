@@ -6,38 +6,50 @@
 //! - It does not decode that trailer, so spaces must not be escaped.
 //! - It expects the headers of `Observe` together with the first message. [`super::election`] does that.
 
-use axum::body::Body;
-use axum::response::Response;
+use std::pin::Pin;
+use std::task::{Poll, ready};
+
 use bytes::{Buf as _, Bytes};
-use futures_util::{TryStreamExt as _, stream};
-use http::{HeaderMap, HeaderValue};
-use http_body_util::{BodyStream, StreamBody};
-use hyper::body::Frame;
+use futures_util::stream;
+use http::{HeaderMap, HeaderValue, Response};
+use http_body_util::StreamBody;
+use hyper::body::{Body as _, Frame};
 use tonic::Status;
+use tonic::body::Body;
 
 /// A message begins with one byte of flags, and its length in four bytes.
 const MESSAGE_HEAD_BYTES: usize = 5;
 
-pub async fn as_etcd(mut response: Response) -> Response {
+pub fn as_etcd(mut response: Response<Body>) -> Response<Body> {
     // An error before the first message is one frame with headers, and its body must stay empty.
     if response.headers().contains_key(Status::GRPC_STATUS) {
         set_status_text(response.headers_mut());
         return response;
     }
-    response.map(|body| {
-        let split = |frame| stream::iter(frames_for(frame).into_iter().map(Ok::<_, axum::Error>));
-        Body::new(StreamBody::new(BodyStream::new(body).map_ok(split).try_flatten()))
-    })
+    response.map(with_frames_of_etcd)
 }
 
-fn frames_for(mut frame: Frame<Bytes>) -> Vec<Frame<Bytes>> {
-    if let Some(data) = frame.data_mut() {
-        return std::iter::from_fn(|| take_message(data)).map(Frame::data).collect();
-    }
-    if let Some(trailers) = frame.trailers_mut() {
-        set_status_text(trailers);
-    }
-    vec![frame]
+fn with_frames_of_etcd(mut body: Body) -> Body {
+    let mut unsent = Bytes::new();
+    let frames = stream::poll_fn(move |context| {
+        loop {
+            if let Some(message) = take_message(&mut unsent) {
+                return Poll::Ready(Some(Ok(Frame::data(message))));
+            }
+            let mut frame = match ready!(Pin::new(&mut body).poll_frame(context)) {
+                Some(Ok(frame)) => frame,
+                end => return Poll::Ready(end),
+            };
+            if let Some(trailers) = frame.trailers_mut() {
+                set_status_text(trailers);
+            }
+            match frame.into_data() {
+                Ok(data) => unsent = data,
+                Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
+            }
+        }
+    });
+    Body::new(StreamBody::new(frames))
 }
 
 /// tonic puts only whole messages into a frame.

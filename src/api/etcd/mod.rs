@@ -10,13 +10,14 @@ mod key;
 mod lease;
 mod lock;
 
-use axum::middleware::map_response;
+use axum::Router;
 use http::Uri;
 use tokio::sync::OwnedSemaphorePermit;
-use tonic::service::Routes;
+use tonic::body::Body;
 use tonic::{Code, Request, Response, Status};
 
 use super::Entrance;
+use super::services::{Server, route_with};
 use crate::client::ClientError;
 use crate::client::proxy::Proxy;
 use crate::limits;
@@ -45,23 +46,25 @@ struct Etcd {
     proxy: Proxy,
 }
 
-pub fn add(routes: Routes) -> Routes {
+pub fn router() -> Router {
     let bytes_max = limits::REQUEST_BYTES_MAX;
-    let own = Routes::from(axum::Router::new())
-        .add_service(LeaseServer::new(EtcdApi).max_decoding_message_size(bytes_max))
-        .add_service(LockServer::new(EtcdApi).max_decoding_message_size(bytes_max))
-        .add_service(ElectionServer::new(EtcdApi).max_decoding_message_size(bytes_max))
-        .add_service(MaintenanceServer::new(EtcdApi).max_decoding_message_size(bytes_max))
-        .add_service(ClusterServer::new(EtcdApi).max_decoding_message_size(bytes_max));
-    let own = own
-        .into_axum_router()
-        .route_layer(map_response(explain_missing_method))
-        .route_layer(map_response(framing::as_etcd));
-    Routes::from(routes.into_axum_router().merge(own))
+    route(LeaseServer::new(EtcdApi).max_decoding_message_size(bytes_max))
+        .merge(route(LockServer::new(EtcdApi).max_decoding_message_size(bytes_max)))
+        .merge(route(ElectionServer::new(EtcdApi).max_decoding_message_size(bytes_max)))
+        .merge(route(
+            MaintenanceServer::new(EtcdApi).max_decoding_message_size(bytes_max),
+        ))
+        .merge(route(ClusterServer::new(EtcdApi).max_decoding_message_size(bytes_max)))
+}
+
+fn route(server: impl Server) -> Router {
+    route_with(server, |uri, response| {
+        framing::as_etcd(explain_missing_method(uri, response))
+    })
 }
 
 /// tonic gives no reason if a service lacks a method.
-async fn explain_missing_method(uri: Uri, response: axum::response::Response) -> axum::response::Response {
+fn explain_missing_method(uri: &Uri, response: http::Response<Body>) -> http::Response<Body> {
     let status = Status::from_header_map(response.headers());
     let is_missing = status.is_some_and(|status| status.code() == Code::Unimplemented && status.message().is_empty());
     let error = is_missing.then(|| not_served(uri.path())).flatten();

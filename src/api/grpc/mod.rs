@@ -7,22 +7,22 @@ mod pipeline;
 
 use std::time::Duration;
 
+use axum::Router;
 use http::header::{CONTENT_TYPE, HeaderMap};
 use tonic::metadata::MetadataMap;
-use tonic::service::Routes;
 
+use super::services::route;
 use crate::limits;
 use crate::wire::pb::cluster_service_server::ClusterServiceServer;
 use crate::wire::pb::lock_service_server::LockServiceServer;
 use crate::wire::timeout_for_node;
 pub use failure::status_of_denied;
 
-pub fn add(routes: Routes) -> Routes {
+pub fn router() -> Router {
     let lock = LockServiceServer::new(lock::LockApi);
     let cluster = ClusterServiceServer::new(cluster::ClusterApi);
-    routes
-        .add_service(lock.max_decoding_message_size(limits::REQUEST_BYTES_MAX))
-        .add_service(cluster.max_decoding_message_size(limits::REQUEST_BYTES_MAX))
+    route(lock.max_decoding_message_size(limits::REQUEST_BYTES_MAX))
+        .merge(route(cluster.max_decoding_message_size(limits::REQUEST_BYTES_MAX)))
 }
 
 /// Whether a request with these headers is a gRPC call.

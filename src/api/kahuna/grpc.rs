@@ -1,6 +1,6 @@
 //! Kahuna's gRPC service `Locker`.
 
-use tonic::service::Routes;
+use axum::Router;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use super::pb::batch_client_lock_request::Payload as Asked;
@@ -10,12 +10,12 @@ use super::pb::{self, BatchType};
 use super::{Call, Failure, Operation, Reply, reply};
 use crate::api::entrance::{Entrance, Replies};
 use crate::api::grpc::timeout_of;
+use crate::api::services::route;
 use crate::api::streams::answer_each;
 use crate::limits;
 
-pub fn add(routes: Routes) -> Routes {
-    let locker = LockerServer::new(LockerApi);
-    routes.add_service(locker.max_decoding_message_size(limits::REQUEST_BYTES_MAX))
+pub fn router() -> Router {
+    route(LockerServer::new(LockerApi).max_decoding_message_size(limits::REQUEST_BYTES_MAX))
 }
 
 struct LockerApi;

@@ -12,9 +12,7 @@ use crate::clock::{Clock, SystemClock, millis};
 use crate::error::RequestError;
 use crate::lock::{Acquire, Command, HoldId, Outcome, Query, Request};
 use crate::types::{AcquisitionId, Owner, Resource, check_ttl};
-pub use grpc::add;
 use pb::{LockDurability, ResponseType};
-pub use rest::router;
 
 #[expect(clippy::all, reason = "generated")]
 mod pb {
@@ -23,6 +21,10 @@ mod pb {
 
 /// An ephemeral lock is kapu's lock with this text before its name.
 pub const EPHEMERAL_PREFIX: &str = ".ephemeral/";
+
+pub fn router() -> axum::Router {
+    grpc::router().merge(rest::router())
+}
 
 #[derive(Clone, Copy)]
 enum Operation {

@@ -87,7 +87,7 @@ impl Client {
     async fn perform_with(&self, request: &Request, mut retry: Retry) -> Result<Answer, ClientError> {
         let core = &*self.core;
         let (mut tried, mut now) = (None, retry.start());
-        if !core.cluster.initialized() {
+        if self.must_find_cluster() {
             // Boxed, because it is large and rarely needed.
             Box::pin(self.find_cluster(retry.timeout())).await?;
             now = self.now();

@@ -19,13 +19,16 @@ const FIND_PAUSE_MAX: Duration = Duration::from_millis(250);
 const FIND_GRACE: Duration = Duration::from_millis(50);
 
 impl Client {
-    /// Finds out the cluster of the endpoints before the first request is sent. A client with a single endpoint and no
-    /// configured cluster skips this.
+    /// Whether the cluster must be found out before the next request. A client with a single endpoint and no configured
+    /// cluster never does that.
+    pub(super) fn must_find_cluster(&self) -> bool {
+        let core = &*self.core;
+        !core.cluster.initialized() && (core.endpoints.len() != 1 || core.configured.is_some())
+    }
+
+    /// Finds out the cluster of the endpoints.
     pub(super) async fn find_cluster(&self, timeout: Duration) -> Result<(), ClientError> {
         let core = &*self.core;
-        if core.endpoints.len() == 1 && core.configured.is_none() {
-            return Ok(());
-        }
         let found = core.cluster.get_or_try_init(async || {
             let mut backoff = Backoff::new(FIND_PAUSE_MIN, FIND_PAUSE_MAX);
             loop {
@@ -48,7 +51,7 @@ impl Client {
 
     /// The number of partitions of the cluster.
     pub(in crate::client) async fn partitions(&self) -> Result<u32, ClientError> {
-        if !self.core.cluster.initialized() {
+        if self.must_find_cluster() {
             self.find_cluster(self.timeout).await?;
         }
         let mut last = "no node knows the cluster".to_owned();

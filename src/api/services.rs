@@ -1,0 +1,89 @@
+//! What the gRPC services of all protocols share: their routes, and a codec for small messages.
+//!
+//! Both keep the number of allocations low. Most clients make one call for each request, so a call must be cheap.
+
+use std::convert::Infallible;
+use std::marker::PhantomData;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::response::{IntoResponse as _, Response};
+use futures_util::TryFutureExt as _;
+use futures_util::future::{Either, ok};
+use http::{StatusCode, Uri, Version};
+use prost::Message;
+use tonic::body::Body;
+use tonic::codec::{BufferSettings, Codec};
+use tonic::server::NamedService;
+use tonic_prost::{ProstDecoder, ProstEncoder};
+use tower::{Service, service_fn};
+
+/// The first size of the buffers of a call. They grow if needed.
+const BUFFER_BYTES: usize = 512;
+/// A stream collects its replies up to this size. This is the default of tonic.
+const COLLECTED_BYTES: usize = 32 * 1024;
+
+/// A server that tonic has generated.
+pub trait Server:
+    NamedService
+    + Service<Request, Response = Response<Body>, Error = Infallible, Future: Send>
+    + Clone
+    + Send
+    + Sync
+    + 'static
+{
+}
+
+impl<S> Server for S where
+    S: NamedService
+        + Service<Request, Response = Response<Body>, Error = Infallible, Future: Send>
+        + Clone
+        + Send
+        + Sync
+        + 'static
+{
+}
+
+/// The route of one service.
+pub fn route(server: impl Server) -> Router {
+    route_with(server, |_, response| response)
+}
+
+/// The same with a function that changes each response. As a layer of axum, that would cost ten allocations or more.
+pub fn route_with<S: Server>(mut server: S, finish: fn(&Uri, Response<Body>) -> Response<Body>) -> Router {
+    let answer = move |request: Request| {
+        // With HTTP/1.1, nothing would end a call whose body never arrives.
+        if request.version() != Version::HTTP_2 {
+            let refusal = (StatusCode::HTTP_VERSION_NOT_SUPPORTED, "gRPC needs HTTP/2\n");
+            return Either::Left(ok(refusal.into_response().map(Body::new)));
+        }
+        let uri = request.uri().clone();
+        // A generated server is always ready.
+        Either::Right(server.call(request).map_ok(move |response| finish(&uri, response)))
+    };
+    Router::new().route_service(&format!("/{}/{{*rest}}", S::NAME), service_fn(answer))
+}
+
+/// The codec of the services of etcd and Kahuna. That of tonic allocates 16 KiB for each call.
+pub struct SmallCodec<Sent, Received>(PhantomData<(Sent, Received)>);
+
+impl<Sent, Received> Default for SmallCodec<Sent, Received> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
+}
+
+impl<Sent: Message + 'static, Received: Message + Default + 'static> Codec for SmallCodec<Sent, Received> {
+    type Encode = Sent;
+    type Decode = Received;
+    type Encoder = ProstEncoder<Sent>;
+    type Decoder = ProstDecoder<Received>;
+
+    fn encoder(&mut self) -> Self::Encoder {
+        ProstEncoder::new(BufferSettings::new(BUFFER_BYTES, COLLECTED_BYTES))
+    }
+
+    fn decoder(&mut self) -> Self::Decoder {
+        ProstDecoder::new(BufferSettings::new(BUFFER_BYTES, COLLECTED_BYTES))
+    }
+}
