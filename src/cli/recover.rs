@@ -12,13 +12,13 @@ use crate::cli::seams;
 use crate::cli::settings::DATA_DIR_DEFAULT;
 use crate::limits;
 use crate::network::GrpcNetwork;
-use crate::node::{RecoverError, last_entries, lost_commits, other_members, recover, stored_home};
+use crate::node::{RecoverError, check_recovery, last_entries, lost_commits, other_members, recover, stored_home};
 use crate::raft::Position;
 use crate::security::Credentials;
 use crate::service;
 use crate::storage::advice::FIRST_TOKEN;
 use crate::storage::{self, Home};
-use crate::types::{FencingToken, PartitionId};
+use crate::types::{ClusterId, FencingToken, PartitionId};
 
 /// Arguments of `kapu recover`.
 #[derive(Debug, clap::Args)]
@@ -39,6 +39,9 @@ pub struct RecoverArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
+    /// Only run the checks, and show what this node has stored
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
 }
 
 /// Recovers a data directory.
@@ -87,6 +90,12 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
             "all tokens will be above {token}, the --first-token of an earlier command"
         ));
     }
+    let machines = service::machines(first_token.unwrap_or(FencingToken(1)));
+    if args.dry_run {
+        check_recovery(&env, &machines).await.map_err(refuse)?;
+        note("this node can be recovered; nothing was changed");
+        return Ok(Exit::Yes);
+    }
     if !args.yes && !confirmed()? {
         note("cancelled; nothing was changed");
         return Ok(Exit::No);
@@ -96,22 +105,25 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
         // An interrupted recovery may be repeated without the flag.
         storage::remember_first_token(&env, token).map_err(refuse)?;
     }
-    let machines = service::machines(first_token.unwrap_or(FencingToken(1)));
     let cluster = recover(&env, &machines, args.pause, args.end_pause)
         .await
         .map_err(refuse)?;
+    print(&next_steps(&home, cluster, &args))?;
+    Ok(Exit::Yes)
+}
+
+fn next_steps(home: &Home, cluster: ClusterId, args: &RecoverArgs) -> String {
     let or_longer = match args.end_pause {
         true => "",
         false => ", or longer if an earlier recovery said so",
     };
-    print(&format!(
+    format!(
         "node {} is now the only node of cluster {cluster}\n\
          Start it as before. It grants no locks in the first {:?} after its start{or_longer}.\n\
          Clients that start from now on need KAPU_CLUSTER={cluster}, or only the address of this node as endpoint.\n\
          Then add new nodes, each with an empty data directory: kapu serve --join CLIENT_ADDR --peer-listen PEER_ADDR --listen ADDR --data-dir DIR\n",
         home.node_id, args.pause
-    ))?;
-    Ok(Exit::Yes)
+    )
 }
 
 fn warning(home: &Home, last: &[(PartitionId, Option<Position>)]) -> String {
@@ -142,7 +154,7 @@ fn warning(home: &Home, last: &[(PartitionId, Option<Position>)]) -> String {
          If the cluster has ever had other nodes:\n\
          - Nodes that this one does not know may still run.\n\
          - The last entries of this node, as partition: term/index, are {last}. If the disks of several nodes remain, compare this line on all of them: run this \
-         command there, and do not confirm. For each partition, the higher term is newer; if the terms are equal, the higher index. Recover the node \
+         command there with --dry-run. For each partition, the higher term is newer; if the terms are equal, the higher index. Recover the node \
          that is newest in all partitions. If there is none, each choice loses locks.\n\
          - Locks that were stored only on the other nodes are lost, and locks that were released there may be held again.\n\
          - The other nodes must never start again: delete their data directories. If a majority of the nodes can be started, start them instead.\n\

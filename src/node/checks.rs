@@ -5,7 +5,7 @@
 use crate::config::{NodeConfig, check_reachable};
 use crate::map::{ClusterMap, TooOld};
 use crate::node::StartError;
-use crate::node::recovery::{is_only_voter, newest_map, newest_members};
+use crate::node::inspect::{is_only_voter, newest_map, newest_members};
 use crate::raft::Membership;
 use crate::storage::{Opened, Origin};
 use crate::types::{FeatureLevel, NodeId, PartitionId, list_nodes};

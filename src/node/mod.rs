@@ -96,6 +96,7 @@ mod exchange;
 mod failure;
 mod handle;
 mod housekeeping;
+mod inspect;
 mod join;
 mod local;
 mod mailboxes;
@@ -132,9 +133,10 @@ pub use crate::storage;
 pub use crate::types::{LogTime, NodeId, PartitionId, Revision};
 pub use builder::{NodeBuilder, OpenStorage};
 pub use handle::NodeHandle;
+pub use inspect::{last_entries, lost_commits, other_members, stored_home};
 pub use join::{JoinError, OnProgress};
 use mailboxes::Mailboxes;
-pub use recovery::{RecoverError, last_entries, lost_commits, other_members, recover, stored_home};
+pub use recovery::{RecoverError, check_recovery, recover};
 pub use restore::{InitialState, restore};
 
 /// How long a stopping node waits until other nodes have taken over its leaderships.

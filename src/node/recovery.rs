@@ -6,10 +6,7 @@
 //! cluster become committed. Nodes of the old cluster are refused because of their cluster id.
 //!
 //! Changes that only the lost nodes had stored are lost, and cannot be detected here.
-//!
-//! The functions that inspect a stopped node are here, too. Its start and its join also use them.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -19,15 +16,13 @@ use tokio::sync::oneshot;
 use crate::clock::millis;
 use crate::env::Env;
 use crate::hlc::Hlc;
-use crate::limits;
-use crate::machine::{NewMachine, Outbox, Recovery, StateMachine, Ticket};
+use crate::machine::{NewMachine, Recovery};
 use crate::map::{ClusterMap, MapCommand};
-use crate::node::partitions::first_members;
-use crate::raft::{Entry, HardState, Membership, Persist, Position, is_membership};
-use crate::storage::{self, FailureHandler, Home, LogStore, LogWrite, Opened, Purpose, StateMark, StorageError};
+use crate::node::inspect::{Ending, inspect, newest_map, newest_state, open, stored_home};
+use crate::raft::{Entry, HardState, Persist};
+use crate::storage::{self, Home, LogWrite, Opened, Purpose, StorageError};
 use crate::types::{ClusterId, NodeId, PartitionId, PersistId};
-use crate::wire::placement::decode_row;
-use crate::wire::{decode_batch, decode_map_command, encode_batch, encode_map_command};
+use crate::wire::{encode_batch, encode_map_command};
 
 /// Why a data directory cannot be recovered.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -52,76 +47,6 @@ pub enum RecoverError {
     Storage(#[from] StorageError),
 }
 
-/// The node and the cluster that the data directory of `env` belongs to.
-///
-/// # Errors
-/// [`RecoverError`] if it belongs to none.
-pub fn stored_home(env: &Env) -> Result<Home, RecoverError> {
-    let (_, home) = storage::prepare(env)?;
-    home.ok_or(RecoverError::NoCluster)
-}
-
-/// The client addresses of the other nodes of the cluster, as far as they are stored in the data directory of `env`.
-///
-/// # Errors
-/// As [`stored_home`].
-pub async fn other_members(env: &Env) -> Result<BTreeMap<NodeId, String>, RecoverError> {
-    let home = stored_home(env)?;
-    let opened = inspect(env, &home)?;
-    let map = newest_map(&opened, PartitionId::system(home.partitions));
-    opened.close().await;
-    let others = map?.nodes.into_iter().filter(|(node, _)| *node != home.node_id);
-    Ok(others.map(|(node, known)| (node, known.client_address)).collect())
-}
-
-/// Whether `node` is the only voter of some partition on its storage.
-pub(super) fn is_only_voter(opened: &Opened, node: NodeId, partitions: u32) -> Result<bool, StorageError> {
-    let is_alone = |partition| {
-        Ok(Ending::read(opened, node, partitions, partition)?
-            .members
-            .is_alone(node))
-    };
-    let alone: Result<Vec<bool>, StorageError> = PartitionId::all(partitions).map(is_alone).collect();
-    Ok(alone?.contains(&true))
-}
-
-/// The members of the cluster after all entries of the log, committed or not.
-pub(super) fn newest_members(opened: &Opened, node: NodeId, partitions: u32) -> Result<Membership, StorageError> {
-    Ok(Ending::read(opened, node, partitions, PartitionId::system(partitions))?.members)
-}
-
-/// The last log entry of each partition on a stopped node, to find the best of several remaining nodes: as in
-/// elections, a later term is newer, then a higher index. `None` if the node lacks the partition. Changes nothing.
-///
-/// # Errors
-/// As [`stored_home`].
-pub async fn last_entries(env: &Env) -> Result<Vec<(PartitionId, Option<Position>)>, RecoverError> {
-    let home = stored_home(env)?;
-    let opened = inspect(env, &home)?;
-    let last = |partition| {
-        let Ending { last, is_complete, .. } = Ending::read(&opened, home.node_id, home.partitions, partition)?;
-        Ok((partition, is_complete.then_some(last)))
-    };
-    let entries = PartitionId::all(home.partitions).map(last).collect();
-    opened.close().await;
-    entries
-}
-
-/// Why the data directory of `env` may lack its last commits; `None` if it has all. [`recover`] accepts such a loss.
-///
-/// # Errors
-/// As [`stored_home`].
-pub async fn lost_commits(env: &Env) -> Result<Option<String>, RecoverError> {
-    match open(env, &stored_home(env)?, Purpose::FindLoss, Arc::new(|_| ())) {
-        Ok(opened) => {
-            opened.close().await;
-            Ok(None)
-        }
-        Err(StorageError::LostCommits { file, reason }) => Ok(Some(format!("{file}: {reason}"))),
-        Err(error) => Err(error.into()),
-    }
-}
-
 /// Makes the node on the data directory of `env` the only node of a new cluster, and returns the id of that cluster.
 /// `machines` creates the state machines of the node. The new cluster grants nothing for the time `pause`. If there is
 /// a longer pause of an earlier recovery, that one counts, unless `ends_pause` is true.
@@ -137,8 +62,8 @@ pub async fn recover(
     pause: Duration,
     ends_pause: bool,
 ) -> Result<ClusterId, RecoverError> {
+    check_recovery(env, machines).await?;
     let home = stored_home(env)?;
-    check_voter(env, &home, machines).await?;
     let cluster = storage::begin_recovery(env)?;
     let prepare = async |opened: &Opened| {
         let map = newest_map(opened, PartitionId::system(home.partitions))?;
@@ -179,10 +104,14 @@ pub(super) async fn rewrite<E: From<StorageError>>(
     Ok(())
 }
 
-/// Checks that the node can continue each partition, before anything is changed.
-async fn check_voter(env: &Env, home: &Home, machines: &NewMachine) -> Result<(), RecoverError> {
-    let opened = inspect(env, home)?;
-    let result = check_partitions(&opened, home, machines);
+/// The first step of [`recover`]: checks that the node can continue each partition. Changes nothing.
+///
+/// # Errors
+/// As [`recover`].
+pub async fn check_recovery(env: &Env, machines: &NewMachine) -> Result<(), RecoverError> {
+    let home = stored_home(env)?;
+    let opened = inspect(env, &home)?;
+    let result = check_partitions(&opened, &home, machines);
     opened.close().await;
     result
 }
@@ -203,79 +132,6 @@ fn check_partitions(opened: &Opened, home: &Home, machines: &NewMachine) -> Resu
         }
     }
     Ok(())
-}
-
-/// The state of a partition after all entries of the log, committed or not.
-fn newest_state(
-    opened: &Opened,
-    partition: PartitionId,
-    machines: &NewMachine,
-) -> Result<Box<dyn StateMachine>, StorageError> {
-    let mut machine = machines(partition);
-    let mark = opened
-        .state
-        .load(partition, &mut |key, row| {
-            machine.restore(key, row).map_err(|error| error.to_string())
-        })?
-        .mark;
-    let (log, mut now, mut out) = (opened.log.recover(partition)?.log, mark.log_time, Outbox::discarding());
-    each_entry(&*opened.log, partition, log.base.max(mark.applied), log.last, |entry| {
-        if !is_membership(&entry.payload)
-            && let Ok(batch) = decode_batch(&entry.payload)
-        {
-            now = now.max(batch.log_time);
-            machine.advance(now, &mut out);
-            for (number, command) in batch.commands.into_iter().enumerate() {
-                machine.apply(
-                    now,
-                    Ticket {
-                        index: entry.index,
-                        number,
-                    },
-                    command,
-                    &mut out,
-                );
-            }
-        }
-    })?;
-    Ok(machine)
-}
-
-fn inspect(env: &Env, home: &Home) -> Result<Opened, StorageError> {
-    open(env, home, Purpose::Inspect, Arc::new(|_| ()))
-}
-
-/// Opens the data directory while no node runs on it.
-fn open(env: &Env, home: &Home, purpose: Purpose, on_failure: FailureHandler) -> Result<Opened, StorageError> {
-    let identity = storage::Identity {
-        cluster: home.cluster.clone(),
-        node_id: home.node_id,
-        partitions: home.partitions,
-        membership: Membership::default(),
-    };
-    let options = storage::Options {
-        purpose,
-        ..storage::Options::default()
-    };
-    storage::open_with(env, &identity, on_failure, options)
-}
-
-/// The cluster map after all entries of the log, committed or not.
-pub(super) fn newest_map(opened: &Opened, system: PartitionId) -> Result<ClusterMap, StorageError> {
-    let mut map = ClusterMap::default();
-    let mut restore = |key: &[u8], row: &[u8]| decode_row(&mut map, key, row).map_err(|error| error.to_string());
-    let applied = opened.state.load(system, &mut restore)?.mark.applied;
-    let log = opened.log.recover(system)?.log;
-    each_entry(&*opened.log, system, log.base.max(applied), log.last, |entry| {
-        let batch = Some(&entry.payload).filter(|payload| !is_membership(payload));
-        let batch = batch.and_then(|payload| decode_batch(payload).ok());
-        for command in batch.into_iter().flat_map(|batch| batch.commands) {
-            if let Ok(command) = decode_map_command(command) {
-                map.apply(&command);
-            }
-        }
-    })?;
-    Ok(map)
 }
 
 async fn prepare_all(
@@ -307,50 +163,6 @@ async fn prepare_all(
         prepare(opened, home, partition, commands, revision).await?;
     }
     Ok(())
-}
-
-/// The end of the log of a partition, to which the recovery appends.
-struct Ending {
-    last: Position,
-    /// Whether the log is replaced, because it lacks the last entry in the rows. Either a snapshot was installed, or
-    /// the last commits are lost.
-    is_replaced: bool,
-    members: Membership,
-    /// Whether this node has the state of the partition.
-    is_complete: bool,
-    hard_state: HardState,
-    mark: StateMark,
-}
-
-impl Ending {
-    /// Reads the log of `partition`, which is one of `partitions`, on the storage of `node`.
-    fn read(opened: &Opened, node: NodeId, partitions: u32, partition: PartitionId) -> Result<Self, StorageError> {
-        let mark = opened.state.load(partition, &mut |_, _| Ok(()))?.mark;
-        let storage::Recovered { hard_state, log } = opened.log.recover(partition)?;
-        let is_replaced = !log.has(mark.applied);
-        let (base, last) = if is_replaced {
-            (mark.applied, mark.applied)
-        } else {
-            (log.base, log.last)
-        };
-        let before = match mark.applied {
-            Position { index, .. } if index.0 == 0 => {
-                &first_members(&opened.initial_membership, node, partition, partitions)
-            }
-            _ => &mark.membership,
-        };
-        let newest = newest_membership(&*opened.log, partition, base.max(mark.applied), last)?;
-        let members = newest.as_ref().unwrap_or(before);
-        let has_map = partition == PartitionId::system(partitions) && members.standing(node).is_some();
-        Ok(Self {
-            last,
-            is_replaced,
-            members: members.clone(),
-            is_complete: members.has_vote(node) || has_map,
-            hard_state,
-            mark,
-        })
-    }
 }
 
 /// Appends an entry that makes this node the only voter of `partition`, and an entry with `commands`.
@@ -391,39 +203,5 @@ async fn prepare(
     }]);
     // If the write fails, the store calls the failure handler and drops the completion.
     drop(written.await);
-    Ok(())
-}
-
-/// The last membership in the entries after `after`, committed or not.
-fn newest_membership(
-    log: &dyn LogStore,
-    partition: PartitionId,
-    after: Position,
-    last: Position,
-) -> Result<Option<Membership>, StorageError> {
-    let mut newest = None;
-    each_entry(log, partition, after, last, |entry| {
-        if is_membership(&entry.payload) {
-            newest = Membership::decode(&entry.payload).ok();
-        }
-    })?;
-    Ok(newest)
-}
-
-/// Calls `visit` for each entry after `after`, up to `last`.
-fn each_entry(
-    log: &dyn LogStore,
-    partition: PartitionId,
-    after: Position,
-    last: Position,
-    mut visit: impl FnMut(&Entry),
-) -> Result<(), StorageError> {
-    let mut next = after.index.next();
-    while next <= last.index {
-        for entry in log.read(partition, next, last.index, limits::APPLY_BYTES_MAX)? {
-            next = entry.index.next();
-            visit(&entry);
-        }
-    }
     Ok(())
 }

@@ -17,10 +17,10 @@ use crate::node::builder::{NodeBuilder, OpenStorage};
 use crate::node::exchange::Exchange;
 use crate::node::failure::FailureCell;
 use crate::node::handle::Inner;
+use crate::node::inspect::is_only_voter;
 use crate::node::join::map_node;
 use crate::node::map::{self, OnMap};
 use crate::node::partitions::ActorStart;
-use crate::node::recovery::is_only_voter;
 use crate::node::roster::NodeRoster;
 use crate::node::{Node, NodeFailure, NodeHandle, Running, StartError, checks, housekeeping, ticker};
 use crate::partition::actor::{OnFailure, OnMembers};
@@ -301,7 +301,10 @@ fn on_map(exchange: &Arc<Exchange>, remember: &Remember, supported: FeatureLevel
             failure.set(NodeFailure::TooOld(too_old));
         }
         if map.level > exchange.roster.map().level {
-            tracing::info!("the cluster uses feature level {}; it never goes back", map.level);
+            tracing::info!(
+                "the cluster has reached feature level {}; it never goes back",
+                map.level
+            );
             remember(Fact::Level(map.level), Box::new(|| ()));
         }
         exchange.set_map(&map);

@@ -95,20 +95,22 @@ async fn a_node_without_some_partitions_is_recovered_only_with_a_first_token() {
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
     let recover = async |flags: &[&str]| {
         run(kapu()
-            .args(["recover", "--yes", "--pause", "1ms", "--data-dir"])
+            .args(["recover", "--pause", "1ms", "--data-dir"])
             .arg(cluster.data_dir(NodeId(4)))
             .args(flags))
         .await
     };
-    let refused = recover(&[]).await;
-    assert!(
-        !refused.status.success() && stderr(&refused).contains("give --first-token"),
-        "{refused:?}"
-    );
-    let low = recover(&["--first-token", "4000"]).await;
+    for flag in ["--dry-run", "--yes"] {
+        let refused = recover(&[flag]).await;
+        assert!(
+            !refused.status.success() && stderr(&refused).contains("give --first-token"),
+            "{refused:?}"
+        );
+    }
+    let low = recover(&["--yes", "--first-token", "4000"]).await;
     assert!(!low.status.success() && stderr(&low).contains("is too low"), "{low:?}");
     let first = 1_u64 << 60;
-    let done = recover(&["--first-token", &first.to_string()]).await;
+    let done = recover(&["--yes", "--first-token", &first.to_string()]).await;
     assert!(done.status.success(), "{done:?}");
     cluster.start_node(NodeId(4));
     cluster.ready().await;

@@ -1,0 +1,249 @@
+//! Reads what a storage contains while no partition runs on it: for the checks of a start, a join and a recovery.
+//!
+//! The entries at the end of a log count, also if they are not committed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::env::Env;
+use crate::limits;
+use crate::machine::{NewMachine, Outbox, StateMachine, Ticket};
+use crate::map::ClusterMap;
+use crate::node::RecoverError;
+use crate::node::partitions::first_members;
+use crate::raft::{Entry, HardState, Membership, Position, is_membership};
+use crate::storage::{self, FailureHandler, Home, LogStore, Opened, Purpose, StateMark, StorageError};
+use crate::types::{NodeId, PartitionId};
+use crate::wire::placement::decode_row;
+use crate::wire::{decode_batch, decode_map_command};
+
+/// The node and the cluster that the data directory of `env` belongs to.
+///
+/// # Errors
+/// [`RecoverError`] if it belongs to none.
+pub fn stored_home(env: &Env) -> Result<Home, RecoverError> {
+    let (_, home) = storage::prepare(env)?;
+    home.ok_or(RecoverError::NoCluster)
+}
+
+/// The client addresses of the other nodes of the cluster, as far as they are stored in the data directory of `env`.
+///
+/// # Errors
+/// As [`stored_home`].
+pub async fn other_members(env: &Env) -> Result<BTreeMap<NodeId, String>, RecoverError> {
+    let home = stored_home(env)?;
+    let opened = inspect(env, &home)?;
+    let map = newest_map(&opened, PartitionId::system(home.partitions));
+    opened.close().await;
+    let others = map?.nodes.into_iter().filter(|(node, _)| *node != home.node_id);
+    Ok(others.map(|(node, known)| (node, known.client_address)).collect())
+}
+
+/// Whether `node` is the only voter of some partition on its storage.
+pub(super) fn is_only_voter(opened: &Opened, node: NodeId, partitions: u32) -> Result<bool, StorageError> {
+    let is_alone = |partition| {
+        Ok(Ending::read(opened, node, partitions, partition)?
+            .members
+            .is_alone(node))
+    };
+    let alone: Result<Vec<bool>, StorageError> = PartitionId::all(partitions).map(is_alone).collect();
+    Ok(alone?.contains(&true))
+}
+
+/// The members of the cluster after all entries of the log, committed or not.
+pub(super) fn newest_members(opened: &Opened, node: NodeId, partitions: u32) -> Result<Membership, StorageError> {
+    Ok(Ending::read(opened, node, partitions, PartitionId::system(partitions))?.members)
+}
+
+/// The last log entry of each partition on a stopped node, to find the best of several remaining nodes: as in
+/// elections, a later term is newer, then a higher index. `None` if the node lacks the partition. Changes nothing.
+///
+/// # Errors
+/// As [`stored_home`].
+pub async fn last_entries(env: &Env) -> Result<Vec<(PartitionId, Option<Position>)>, RecoverError> {
+    let home = stored_home(env)?;
+    let opened = inspect(env, &home)?;
+    let last = |partition| {
+        let Ending { last, is_complete, .. } = Ending::read(&opened, home.node_id, home.partitions, partition)?;
+        Ok((partition, is_complete.then_some(last)))
+    };
+    let entries = PartitionId::all(home.partitions).map(last).collect();
+    opened.close().await;
+    entries
+}
+
+/// Why the data directory of `env` may lack its last commits; `None` if it has all. A recovery accepts such a loss.
+///
+/// # Errors
+/// As [`stored_home`].
+pub async fn lost_commits(env: &Env) -> Result<Option<String>, RecoverError> {
+    match open(env, &stored_home(env)?, Purpose::FindLoss, Arc::new(|_| ())) {
+        Ok(opened) => {
+            opened.close().await;
+            Ok(None)
+        }
+        Err(StorageError::LostCommits { file, reason }) => Ok(Some(format!("{file}: {reason}"))),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The state of a partition after all entries of the log, committed or not.
+pub(super) fn newest_state(
+    opened: &Opened,
+    partition: PartitionId,
+    machines: &NewMachine,
+) -> Result<Box<dyn StateMachine>, StorageError> {
+    let mut machine = machines(partition);
+    let mark = opened
+        .state
+        .load(partition, &mut |key, row| {
+            machine.restore(key, row).map_err(|error| error.to_string())
+        })?
+        .mark;
+    let (log, mut now, mut out) = (opened.log.recover(partition)?.log, mark.log_time, Outbox::discarding());
+    each_entry(&*opened.log, partition, log.base.max(mark.applied), log.last, |entry| {
+        if !is_membership(&entry.payload)
+            && let Ok(batch) = decode_batch(&entry.payload)
+        {
+            now = now.max(batch.log_time);
+            machine.advance(now, &mut out);
+            for (number, command) in batch.commands.into_iter().enumerate() {
+                machine.apply(
+                    now,
+                    Ticket {
+                        index: entry.index,
+                        number,
+                    },
+                    command,
+                    &mut out,
+                );
+            }
+        }
+    })?;
+    Ok(machine)
+}
+
+pub(super) fn inspect(env: &Env, home: &Home) -> Result<Opened, StorageError> {
+    open(env, home, Purpose::Inspect, Arc::new(|_| ()))
+}
+
+/// Opens the data directory while no node runs on it.
+pub(super) fn open(
+    env: &Env,
+    home: &Home,
+    purpose: Purpose,
+    on_failure: FailureHandler,
+) -> Result<Opened, StorageError> {
+    let identity = storage::Identity {
+        cluster: home.cluster.clone(),
+        node_id: home.node_id,
+        partitions: home.partitions,
+        membership: Membership::default(),
+    };
+    let options = storage::Options {
+        purpose,
+        ..storage::Options::default()
+    };
+    storage::open_with(env, &identity, on_failure, options)
+}
+
+/// The cluster map after all entries of the log, committed or not.
+pub(super) fn newest_map(opened: &Opened, system: PartitionId) -> Result<ClusterMap, StorageError> {
+    let mut map = ClusterMap::default();
+    let mut restore = |key: &[u8], row: &[u8]| decode_row(&mut map, key, row).map_err(|error| error.to_string());
+    let applied = opened.state.load(system, &mut restore)?.mark.applied;
+    let log = opened.log.recover(system)?.log;
+    each_entry(&*opened.log, system, log.base.max(applied), log.last, |entry| {
+        let batch = Some(&entry.payload).filter(|payload| !is_membership(payload));
+        let batch = batch.and_then(|payload| decode_batch(payload).ok());
+        for command in batch.into_iter().flat_map(|batch| batch.commands) {
+            if let Ok(command) = decode_map_command(command) {
+                map.apply(&command);
+            }
+        }
+    })?;
+    Ok(map)
+}
+
+/// The end of the log of a partition.
+pub(super) struct Ending {
+    pub last: Position,
+    /// Whether the log is replaced, because it lacks the last entry in the rows. Either a snapshot was installed, or
+    /// the last commits are lost.
+    pub is_replaced: bool,
+    pub members: Membership,
+    /// Whether this node has the state of the partition.
+    pub is_complete: bool,
+    pub hard_state: HardState,
+    pub mark: StateMark,
+}
+
+impl Ending {
+    /// Reads the log of `partition`, which is one of `partitions`, on the storage of `node`.
+    pub(super) fn read(
+        opened: &Opened,
+        node: NodeId,
+        partitions: u32,
+        partition: PartitionId,
+    ) -> Result<Self, StorageError> {
+        let mark = opened.state.load(partition, &mut |_, _| Ok(()))?.mark;
+        let storage::Recovered { hard_state, log } = opened.log.recover(partition)?;
+        let is_replaced = !log.has(mark.applied);
+        let (base, last) = if is_replaced {
+            (mark.applied, mark.applied)
+        } else {
+            (log.base, log.last)
+        };
+        let before = match mark.applied {
+            Position { index, .. } if index.0 == 0 => {
+                &first_members(&opened.initial_membership, node, partition, partitions)
+            }
+            _ => &mark.membership,
+        };
+        let newest = newest_membership(&*opened.log, partition, base.max(mark.applied), last)?;
+        let members = newest.as_ref().unwrap_or(before);
+        let has_map = partition == PartitionId::system(partitions) && members.standing(node).is_some();
+        Ok(Self {
+            last,
+            is_replaced,
+            members: members.clone(),
+            is_complete: members.has_vote(node) || has_map,
+            hard_state,
+            mark,
+        })
+    }
+}
+
+/// The last membership in the entries after `after`, committed or not.
+fn newest_membership(
+    log: &dyn LogStore,
+    partition: PartitionId,
+    after: Position,
+    last: Position,
+) -> Result<Option<Membership>, StorageError> {
+    let mut newest = None;
+    each_entry(log, partition, after, last, |entry| {
+        if is_membership(&entry.payload) {
+            newest = Membership::decode(&entry.payload).ok();
+        }
+    })?;
+    Ok(newest)
+}
+
+/// Calls `visit` for each entry after `after`, up to `last`.
+fn each_entry(
+    log: &dyn LogStore,
+    partition: PartitionId,
+    after: Position,
+    last: Position,
+    mut visit: impl FnMut(&Entry),
+) -> Result<(), StorageError> {
+    let mut next = after.index.next();
+    while next <= last.index {
+        for entry in log.read(partition, next, last.index, limits::APPLY_BYTES_MAX)? {
+            next = entry.index.next();
+            visit(&entry);
+        }
+    }
+    Ok(())
+}
