@@ -191,17 +191,18 @@ fn leads_to(address: &str, listen: &str) -> bool {
 fn with_stored(mut config: ServeConfig, env: &Env) -> Result<ServeConfig, Failure> {
     let home = match config.data_dir.exists() {
         true => storage::prepare(env).map_err(|error| not_started(error.into()))?.1,
-        false if config.node.ignore_refusal => {
-            let directory = config.data_dir.display();
-            return Err(Failure::new(
-                Exit::Usage,
-                format_args!(
-                    "there is no data directory {directory}, but --ignore-refusal needs one; correct --data-dir"
-                ),
-            ));
-        }
         false => None,
     };
+    // Only members are refused. Without this check, the node would found a new cluster.
+    if home.is_none() && config.node.ignore_refusal {
+        let directory = config.data_dir.display();
+        return Err(Failure::new(
+            Exit::Usage,
+            format_args!(
+                "--ignore-refusal needs the data directory of a member, but {directory} belongs to no cluster. Correct --data-dir, or mount its disk"
+            ),
+        ));
+    }
     check_cluster_id(&config, home.as_ref())?;
     let Some(home) = home else { return Ok(config) };
     let (given, node) = (config.given, &mut config.node);

@@ -191,6 +191,8 @@ async fn a_port_in_use_is_refused_by_its_address() {
     let mut user = one.start().await;
     let other = Single::new().elsewhere(&one.listen);
     other.refuses(&[], &["cannot listen on", &one.listen]).await;
+    // Symptom: the start had changed the data directory before it failed.
+    assert!(!other.data().exists());
     assert!(user.is_running());
 }
 
@@ -336,6 +338,8 @@ async fn a_copy_of_a_running_single_node_is_refused_until_it_is_recovered() {
     copy.refuses_with(78, &[], &["is a copy", "kapu recover"]).await;
     let unconfirmed = recover("--end-pause").await;
     assert!(stderr(&unconfirmed).contains("give --yes"), "{}", stderr(&unconfirmed));
+    let dry = recover("--dry-run").await;
+    assert!(dry.status.success() && stderr(&dry).contains("term/index"), "{dry:?}");
     copy.refuses_with(78, &[], &["is a copy"]).await;
     assert!(recover("--yes").await.status.success());
     let node = copy.start().await;
@@ -546,26 +550,30 @@ async fn ignore_refusal_has_no_effect_if_the_settings_are_wrong() {
     copy.refuses_with(78, &[], &["is a copy"]).await;
 }
 
-/// Symptom: a mistyped directory became a new cluster, whose tokens started at 1.
+/// Symptom: a mistyped directory, or an empty mount point, became a new cluster, whose tokens started at 1.
 #[tokio::test]
-async fn ignore_refusal_does_not_create_a_data_directory() {
+async fn ignore_refusal_does_not_found_a_cluster() {
     let single = Single::new();
-    single
-        .refuses_with(2, &["--ignore-refusal"], &["there is no data directory"])
-        .await;
+    let refuses = || single.refuses_with(2, &["--ignore-refusal"], &["belongs to no cluster"]);
+    refuses().await;
     assert!(!single.data().exists());
+    std::fs::create_dir(single.data()).unwrap();
+    refuses().await;
+    // Now the directory has files.
+    refuses().await;
 }
 
 /// Symptom: only a start that failed had the warning, and the next one repeated tokens without it.
 #[tokio::test]
 async fn a_copy_that_was_made_after_a_clean_stop_has_a_warning_until_it_is_used() {
-    let copy = Single::used().await.copy();
+    let original = Single::new();
+    original.cluster_id(&[]).await;
+    let copy = original.copy();
     if !can_recognize_copies() {
         return;
     }
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = taken.local_addr().unwrap().to_string();
-    let warns = async || stderr(&run(&mut copy.command(&["--peer-listen", &address])).await).contains("is a copy");
+    let strangers = format!("--peers=1={},7={}", free_address(), free_address());
+    let warns = async || stderr(&run(&mut copy.command(&["--node-id=1", &strangers])).await).contains("is a copy");
     assert!(warns().await && warns().await);
     let mut node = copy.start().await;
     copy.token("a").await;

@@ -46,10 +46,7 @@ pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) ->
             ),
         ));
     }
-    // The effect of this flag on the data directory and on the peers cannot be undone.
-    if config.node.ignore_refusal {
-        check_ports(config).await?;
-    }
+    check_ports(config).await?;
     if config.first_token.0 > 1 {
         storage::remember_first_token(&env, config.first_token).map_err(|error| not_started(error.into()))?;
     }
@@ -73,7 +70,6 @@ pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) ->
                 .unwrap_or(client);
             choose_cluster(&client).await?;
             check_cluster(&client, config).await?;
-            check_ports(config).await?;
             client
         }
         (Some(home), methods) => {
@@ -114,7 +110,6 @@ async fn search_until_admitted(
     config: &ServeConfig,
     credentials: &Credentials,
 ) -> Result<Client, Failure> {
-    check_ports(config).await?;
     let (mut wanted, mut said) = (config.cluster.as_ref().unwrap_or(&config.node.cluster).clone(), None);
     loop {
         let (cluster, members) = match methods.find_cluster(&wanted, credentials).await {
@@ -247,8 +242,8 @@ pub fn other_partitions(partitions: usize, given: u32) -> Failure {
     )
 }
 
-/// Checks that this node can listen on its addresses, before a step that cannot be undone. For example, the cluster
-/// would admit a node that cannot start, and keep it as a dead member.
+/// Checks that this node can listen on its addresses, before the steps that cannot be undone. The cluster would admit a
+/// node that cannot start, and keep it as a dead member. A copy of a data directory would become the original.
 async fn check_ports(config: &ServeConfig) -> Result<(), Failure> {
     let peers = config
         .node
