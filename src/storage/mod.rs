@@ -290,7 +290,7 @@ pub enum StorageError {
     },
     /// A majority of the voters has refused the directory.
     #[error(
-        "{file} was refused by the other nodes: {reason}. If the refusal was a mistake, start this node once with --ignore-refusal"
+        "{file} was refused by the other nodes: {reason}.\nIf the refusal was a mistake, start this node once with --ignore-refusal"
     )]
     Refused {
         /// The file.
