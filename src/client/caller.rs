@@ -51,7 +51,8 @@ pub trait Caller: AdminCaller {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Outcome, CallError>>;
-    /// Whether each call goes to the same node, which finds the leader itself. A short attempt then gains nothing.
+    /// Whether each call goes to the same node, which finds the leader itself, and notices if that fails. A short
+    /// attempt then gains nothing, so the first one gets all the time.
     fn finds_leader(&self) -> bool {
         false
     }

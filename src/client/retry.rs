@@ -62,12 +62,10 @@ pub struct Retry {
     /// The beginning of the current attempt.
     attempt_start: Duration,
     timeout: Duration,
-    /// The timeout of an attempt, if the request waits for a lock or for events: a node then answers late on purpose.
-    waiting_timeout: Option<Duration>,
+    /// The timeout of an attempt, if it is not a share of the time that is left.
+    attempt_timeout: Option<Duration>,
     /// The endpoints that needed more time than an attempt had, each with the number of such attempts.
     slow: BTreeMap<String, u32>,
-    /// Whether each endpoint counts as slow from the start.
-    all_are_slow: bool,
     is_command: bool,
     backoff: Backoff,
     followed: bool,
@@ -97,9 +95,8 @@ impl Retry {
             start: now,
             attempt_start: now,
             timeout,
-            waiting_timeout: None,
+            attempt_timeout: None,
             slow: BTreeMap::new(),
-            all_are_slow: false,
             is_command: matches!(request, Request::Command(_)),
             backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
             followed: false,
@@ -124,15 +121,9 @@ impl Retry {
         self.timeout
     }
 
-    /// Each attempt may take this time, because the request waits for a lock or for events.
-    pub const fn with_waiting_timeout(mut self, timeout: Duration) -> Self {
-        self.waiting_timeout = Some(timeout);
-        self
-    }
-
-    /// If `all_are_slow` is true, the first attempt at each endpoint already has the time for a slow disk.
-    pub const fn with_slow_endpoints(mut self, all_are_slow: bool) -> Self {
-        self.all_are_slow = all_are_slow;
+    /// Each attempt may take this time, for example because the request waits for a lock or for events.
+    pub const fn with_attempt_timeout(mut self, timeout: Duration) -> Self {
+        self.attempt_timeout = Some(timeout);
         self
     }
 
@@ -140,9 +131,8 @@ impl Retry {
     /// request and did not execute it in time. Nodes that do not answer at all must not use up the time.
     pub fn attempt_timeout(&self, endpoint: &str, now: Duration) -> Duration {
         let left = self.deadline().saturating_sub(now);
-        let doublings = self.slow.get(endpoint).unwrap_or(&0) + u32::from(self.all_are_slow);
-        let slower = (doublings > 0).then(|| 1 << doublings.min(8));
-        if let Some(timeout) = self.waiting_timeout {
+        let slower = self.slow.get(endpoint).map(|doublings| 1 << doublings.min(&8));
+        if let Some(timeout) = self.attempt_timeout {
             return timeout.saturating_mul(slower.unwrap_or(1)).min(left);
         }
         let (share, max) = match slower {

@@ -53,6 +53,8 @@ pub struct State {
     pub leaders: Vec<Option<usize>>,
     pub faults: Faults,
     pub latency: Duration,
+    /// As [`Caller::finds_leader`].
+    pub finds_leader: bool,
     /// How much faster the cluster's time runs, in parts per thousand.
     pub fast_per_mille: u32,
     /// This node belongs to another cluster.
@@ -95,6 +97,7 @@ impl Cluster {
             leaders: vec![Some(0); partitions],
             faults: Faults::default(),
             latency: Duration::from_millis(1),
+            finds_leader: false,
             fast_per_mille: 0,
             foreign_node: None,
             waits_for: String::new(),
@@ -433,6 +436,10 @@ impl Caller for Cluster {
                 () = timer => Err(lost("the time is over")),
             }
         })
+    }
+
+    fn finds_leader(&self) -> bool {
+        self.lock().finds_leader
     }
 
     fn on_forced_release(&self, listener: Weak<dyn OnForcedRelease>) {

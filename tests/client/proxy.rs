@@ -1,10 +1,15 @@
-//! A lease of etcd whose request for a lock is delayed.
+//! A lease of etcd whose requests are delayed.
 
 use kapu::client::proxy::{LeaseId, Proxy};
 use kapu::types::{FencingToken, Identity, Info};
 use tokio::sync::Semaphore;
 
 use super::*;
+
+fn proxy_of(client: Client) -> Proxy {
+    let places = Semaphore::new(kapu::limits::PLACES_KEPT_MAX).into();
+    Proxy::new(client, 1, Identity::default(), places)
+}
 
 struct Setup {
     executor: Executor,
@@ -17,12 +22,7 @@ impl Setup {
     /// Takes the lock `a` for a new lease, after some lost attempts. Returns one of them.
     fn with_lost_attempt() -> (Self, FencingToken, Request) {
         let (mut executor, cluster, client) = setup();
-        let proxy = Proxy::new(
-            client,
-            1,
-            Identity::default(),
-            Semaphore::new(kapu::limits::PLACES_KEPT_MAX).into(),
-        );
+        let proxy = proxy_of(client);
         let own = proxy.clone();
         let lease = executor.block_on(async move { own.grant(600_000).await }).unwrap();
         cluster.lock().faults.request_lost = 100;
@@ -92,4 +92,22 @@ fn a_hold_of_a_delayed_request_stays_if_a_later_call_has_returned_it() {
     setup.cluster.apply(&lost);
     let later = setup.lock();
     assert_eq!(setup.token_after_a_minute(), Some(later));
+}
+
+/// Symptom: with slow disks, grants failed and left unused leases, because each attempt had only a part of the time.
+#[test]
+fn a_slow_grant_needs_one_attempt() {
+    let (mut executor, cluster, client) = setup();
+    let proxy = proxy_of(client);
+    let grant = || {
+        let proxy = proxy.clone();
+        async move { proxy.grant(600_000).await }
+    };
+    // The client finds the cluster and its leader.
+    executor.block_on(grant()).unwrap();
+    cluster.lock().attempts.clear();
+    cluster.lock().finds_leader = true;
+    cluster.lock().latency = ms(3_000);
+    executor.block_on(grant()).unwrap();
+    assert_eq!(cluster.lock().attempts.len(), 1);
 }

@@ -64,7 +64,10 @@ impl Client {
 
     /// Makes attempts until there is an outcome, for at most `timeout`.
     pub(in crate::client) async fn perform(&self, request: &Request, timeout: Duration) -> Result<Answer, ClientError> {
-        let retry = Retry::new(request, self.now(), timeout).with_slow_endpoints(self.core.env.caller.finds_leader());
+        let mut retry = Retry::new(request, self.now(), timeout);
+        if self.core.env.caller.finds_leader() {
+            retry = retry.with_attempt_timeout(timeout);
+        }
         self.perform_with(request, retry).await
     }
 
@@ -79,7 +82,7 @@ impl Client {
         let timeout = self.timeout.min(WAITING_TIMEOUT_MAX).saturating_add(waiting_timeout);
         // Errors show the timeout.
         let timeout = Duration::from_millis(millis(timeout.min(limit)));
-        let retry = Retry::new(request, self.now(), timeout).with_waiting_timeout(waiting_timeout);
+        let retry = Retry::new(request, self.now(), timeout).with_attempt_timeout(waiting_timeout);
         self.perform_with(request, retry).await
     }
 
