@@ -10,6 +10,7 @@ use crate::cli::output::{note, print};
 use crate::cli::rivals::OldCluster;
 use crate::cli::seams;
 use crate::cli::settings::DATA_DIR_DEFAULT;
+use crate::env::Env;
 use crate::limits;
 use crate::network::GrpcNetwork;
 use crate::node::{RecoverError, check_recovery, last_entries, lost_commits, other_members, recover, stored_home};
@@ -39,7 +40,7 @@ pub struct RecoverArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
-    /// Only run the checks, and show what this node has stored
+    /// Only run the checks, and show what this node has stored; needs write access, too
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
 }
@@ -70,12 +71,7 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     old.check_stopped(credentials).await?;
     let last = last_entries(&env).await.map_err(refuse)?;
     note(warning(&home, &last));
-    if let Some(reason) = lost_commits(&env).await.map_err(refuse)? {
-        note(format_args!(
-            "this data directory is damaged, and may lack the last granted locks; {reason}. If a file was moved or replaced, cancel, and \
-             put the original back"
-        ));
-    }
+    warn_of_flaws(&env).await.map_err(refuse)?;
     note(format_args!(
         "the new cluster grants no locks for {:?} (--pause). That must cover your longest lease plus lock delay, or a lock can have two holders",
         args.pause
@@ -93,7 +89,7 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     let machines = service::machines(first_token.unwrap_or(FencingToken(1)));
     if args.dry_run {
         check_recovery(&env, &machines).await.map_err(refuse)?;
-        note("this node can be recovered; nothing was changed");
+        note("this node can be recovered; that was not done, because of --dry-run");
         return Ok(Exit::Yes);
     }
     if !args.yes && !confirmed()? {
@@ -110,6 +106,27 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
         .map_err(refuse)?;
     print(&next_steps(&home, cluster, &args))?;
     Ok(Exit::Yes)
+}
+
+/// Prints each sign that the data directory is not the best one to recover.
+async fn warn_of_flaws(env: &Env) -> Result<(), RecoverError> {
+    if let Some(reason) = lost_commits(env).await? {
+        note(format_args!(
+            "this data directory is damaged, and may lack the last granted locks; {reason}. If a file was moved or replaced, cancel, and \
+             put the original back"
+        ));
+    }
+    if storage::is_refused(env)? {
+        note(
+            "other nodes have refused this data directory, so it is probably an old copy. Use a later one if you have one",
+        );
+    }
+    if storage::is_recovering(env)? {
+        note(
+            "an earlier recovery of this data directory was interrupted. It may have added entries, so do not compare them with those of other nodes",
+        );
+    }
+    Ok(())
 }
 
 fn next_steps(home: &Home, cluster: ClusterId, args: &RecoverArgs) -> String {
@@ -147,7 +164,7 @@ fn warning(home: &Home, last: &[(PartitionId, Option<Position>)]) -> String {
             partition => format!("{partition}: {term}/{index}"),
         });
     format!(
-        "This creates a new cluster from node {node}, in place of the cluster {name:?} ({cluster}).\n\
+        "A recovery creates a new cluster from node {node}, in place of the cluster {name:?} ({cluster}).\n\
          - {missing}.\n\
          - If this node was off before the failure, its data is outdated.\n\
          - If this data was saved before a start with --first-token, run this command with {FIRST_TOKEN}.\n\
@@ -155,9 +172,10 @@ fn warning(home: &Home, last: &[(PartitionId, Option<Position>)]) -> String {
          - Nodes that this one does not know may still run.\n\
          - The last entries of this node, as partition: term/index, are {last}. If the disks of several nodes remain, compare this line on all of them: run this \
          command there with --dry-run. For each partition, the higher term is newer; if the terms are equal, the higher index. Recover the node \
-         that is newest in all partitions. If there is none, each choice loses locks.\n\
+         that is newest in all partitions. If there is none, each choice loses locks. Compare only disks of the cluster {cluster}: one that was \
+         recovered before has another id, and its terms are higher also if it lacks locks.\n\
          - Locks that were stored only on the other nodes are lost, and locks that were released there may be held again.\n\
-         - The other nodes must never start again: delete their data directories. If a majority of the nodes can be started, start them instead.\n\
+         - After the recovery, the other nodes must never start again: delete their data directories. If a majority of the nodes can be started, start them instead.\n\
          - Do this on one node only.",
         node = home.node_id,
         last = last.collect::<Vec<_>>().join(", "),

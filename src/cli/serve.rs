@@ -189,10 +189,7 @@ fn leads_to(address: &str, listen: &str) -> bool {
 /// Fills in missing settings from the data directory, so that a node can be restarted without the settings with which
 /// it was created.
 fn with_stored(mut config: ServeConfig, env: &Env) -> Result<ServeConfig, Failure> {
-    let home = match config.data_dir.exists() {
-        true => storage::prepare(env).map_err(|error| not_started(error.into()))?.1,
-        false => None,
-    };
+    let home = storage::home(env).map_err(|error| not_started(error.into()))?;
     // Only members are refused. Without this check, the node would found a new cluster.
     if home.is_none() && config.node.ignore_refusal {
         let directory = config.data_dir.display();

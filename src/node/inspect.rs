@@ -22,8 +22,7 @@ use crate::wire::{decode_batch, decode_map_command};
 /// # Errors
 /// [`RecoverError`] if it belongs to none.
 pub fn stored_home(env: &Env) -> Result<Home, RecoverError> {
-    let (_, home) = storage::prepare(env)?;
-    home.ok_or(RecoverError::NoCluster)
+    storage::home(env)?.ok_or(RecoverError::NoCluster)
 }
 
 /// The client addresses of the other nodes of the cluster, as far as they are stored in the data directory of `env`.

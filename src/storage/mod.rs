@@ -36,9 +36,11 @@ use bytes::Bytes;
 pub use self::log::LastCommit;
 pub use self::memory_disk::MemoryDisk;
 pub(crate) use self::open::fit_log;
-pub use self::open::{Home, Identity, Opened, Options, Purpose, admit, file_names, open, open_with, prepare};
+pub use self::open::{Home, Identity, Opened, Options, Purpose, admit, file_names, home, open, open_with, prepare};
 pub use self::origin::{Founded, Origin};
-pub use self::recovery::{begin_recovery, end_recovery, remember_first_token, stored_first_token};
+pub use self::recovery::{
+    begin_recovery, end_recovery, is_recovering, is_refused, remember_first_token, stored_first_token,
+};
 use crate::hlc::Hlc;
 use crate::machine::Row;
 pub use crate::raft::{DurableLog, Entry, HardState, Membership, Persist, Position};

@@ -9,6 +9,7 @@ mod checks;
 mod options;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -146,6 +147,18 @@ pub fn open(env: &Env, identity: &Identity, on_failure: FailureHandler) -> Resul
 /// As [`open`].
 pub fn prepare(env: &Env) -> Result<(StorageId, Option<Home>), StorageError> {
     change_meta(env, |meta| Ok((begin(env, meta)?, meta.home()?)))
+}
+
+/// The node that the data directory of `env` belongs to, as in [`prepare`]. Creates nothing if it has no data files.
+///
+/// # Errors
+/// As [`open`].
+pub fn home(env: &Env) -> Result<Option<Home>, StorageError> {
+    let is_missing = |path: PathBuf| matches!(path.try_exists(), Ok(false));
+    match env.disk.directory() {
+        Some(directory) if file_names().all(|name| is_missing(directory.join(name))) => Ok(None),
+        _ => Ok(prepare(env)?.1),
+    }
 }
 
 /// Assigns the data directory of `env` to a node that a running cluster has admitted. Idempotent.

@@ -38,6 +38,22 @@ fn with_last_run<T>(
     })
 }
 
+/// Whether a recovery of the directory has begun and not ended.
+///
+/// # Errors
+/// As [`super::open()`].
+pub fn is_recovering(env: &Env) -> Result<bool, StorageError> {
+    change_meta(env, |meta| Ok(meta.recovering()?.is_some()))
+}
+
+/// Whether other nodes have refused the directory. A recovery deletes that fact.
+///
+/// # Errors
+/// As [`super::open()`].
+pub fn is_refused(env: &Env) -> Result<bool, StorageError> {
+    change_meta(env, |meta| Ok(meta.refusal()?.is_some() || !meta.doubts()?.is_empty()))
+}
+
 /// Starts the recovery, or continues an interrupted one. Returns the id of the new cluster.
 ///
 /// # Errors

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use kapu::node::{Env, storage};
 use redb::{Database, TableDefinition};
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -559,8 +560,25 @@ async fn ignore_refusal_does_not_found_a_cluster() {
     assert!(!single.data().exists());
     std::fs::create_dir(single.data()).unwrap();
     refuses().await;
-    // Now the directory has files.
+    // Symptom: the file that was left made `kapu restore` refuse the directory.
+    assert_eq!(single.data().read_dir().unwrap().count(), 0);
+    storage::prepare(&Env::system(&single.data()).unwrap()).unwrap();
     refuses().await;
+}
+
+/// Symptom: an interrupted recovery had raised the terms of an outdated disk, which then seemed to be the newest.
+#[tokio::test]
+async fn a_dry_run_reports_an_interrupted_recovery() {
+    let single = Single::new();
+    single.cluster_id(&[]).await;
+    let is_reported = async || {
+        let output = run(kapu().args(["recover", "--dry-run", "--data-dir"]).arg(single.data())).await;
+        assert!(output.status.success(), "{output:?}");
+        stderr(&output).contains("was interrupted")
+    };
+    assert!(!is_reported().await);
+    storage::begin_recovery(&Env::system(&single.data()).unwrap()).unwrap();
+    assert!(is_reported().await);
 }
 
 /// Symptom: only a start that failed had the warning, and the next one repeated tokens without it.

@@ -120,6 +120,8 @@ fn a_disk_that_peers_refused_is_refused_at_the_next_start() {
     let reason = "node 2 says: it was rolled back".to_owned();
     (opened.remember)(Fact::Refused(reason.clone()), Box::new(|| ()));
     close(opened);
+    let env = env_with_threads(FileDisk::new(directory.path()));
+    assert!(storage::is_refused(&env).unwrap());
     for _ in 0..2 {
         let message = refused(directory.path(), &identity(2));
         assert!(
@@ -131,8 +133,8 @@ fn a_disk_that_peers_refused_is_refused_at_the_next_start() {
         purpose: storage::Purpose::RunDespiteRefusal,
         ..Options::default()
     };
-    let env = env_with_threads(FileDisk::new(directory.path()));
     close(storage::open_with(&env, &identity(2), no_failure(), options).unwrap());
+    assert!(!storage::is_refused(&env).unwrap());
     close(open(directory.path(), &identity(2)).unwrap());
 }
 

@@ -54,7 +54,7 @@ pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) ->
     let Some(endpoints) = &config.join else {
         return builder.start().await.map_err(not_started);
     };
-    let (_, home) = storage::prepare(&env).map_err(|error| not_started(error.into()))?;
+    let home = storage::home(&env).map_err(|error| not_started(error.into()))?;
     // A list of plain addresses needs no name of the cluster: the majority of them decides, as for any client.
     let searches = endpoints.iter().any(|text| Kind::split(text).0 != Kind::Address);
     let methods = searches.then(|| Methods::parse(endpoints, config)).transpose()?;
