@@ -136,19 +136,24 @@ impl Listener {
 
 /// Everything that the port for clients serves.
 fn routes(options: &Options) -> Routes {
-    let protocols = [grpc::router(), rest::router(), etcd::router(), kahuna::router()];
-    let others = [health::router(), metrics::router(), page::router()];
-    let all = (protocols.into_iter().chain(others))
-        .chain(options.reflection.then(reflection))
-        .fold(Router::new(), Router::merge);
-    Routes::from(
-        all.method_not_allowed_fallback(rest::wrong_method)
-            .fallback(unknown_path),
-    )
+    let mut all = grpc::router()
+        .merge(rest::router())
+        .merge(etcd::router())
+        .merge(kahuna::router())
+        .merge(health::router())
+        .merge(metrics::router())
+        .merge(page::router())
+        .method_not_allowed_fallback(rest::wrong_method)
+        .fallback(unknown_path);
+    if options.reflection {
+        all = all.merge(reflection());
+    }
+    Routes::from(all)
 }
 
 /// What other nodes may forward to the port for peers.
 fn forwarded_routes() -> Routes {
+    // These routes answer unknown paths with `UNIMPLEMENTED`. A plain router would send 404.
     Routes::from(Routes::default().into_axum_router().merge(grpc::router()))
 }
 

@@ -18,10 +18,10 @@ use tonic::server::NamedService;
 use tonic_prost::{ProstDecoder, ProstEncoder};
 use tower::{Service, service_fn};
 
-/// The first size of the buffers of a call. They grow if needed.
-const BUFFER_BYTES: usize = 512;
+/// The buffers of a call grow if needed.
+const INITIAL_BUFFER_BYTES: usize = 512;
 /// A stream collects its replies up to this size. This is the default of tonic.
-const COLLECTED_BYTES: usize = 32 * 1024;
+const YIELD_THRESHOLD_BYTES: usize = 32 * 1024;
 
 /// A server that tonic has generated.
 pub trait Server:
@@ -44,12 +44,12 @@ impl<S> Server for S where
 {
 }
 
-/// The route of one service.
+/// The route of one service. It refuses HTTP/1.1. The caller must limit the size of messages.
 pub fn route(server: impl Server) -> Router {
     route_with(server, |_, response| response)
 }
 
-/// The same with a function that changes each response. As a layer of axum, that would cost ten allocations or more.
+/// Like [`route`], and passes each response through `finish`. An axum layer would cost ten allocations or more.
 pub fn route_with<S: Server>(mut server: S, finish: fn(&Uri, Response<Body>) -> Response<Body>) -> Router {
     let answer = move |request: Request| {
         // With HTTP/1.1, nothing would end a call whose body never arrives.
@@ -64,7 +64,8 @@ pub fn route_with<S: Server>(mut server: S, finish: fn(&Uri, Response<Body>) -> 
     Router::new().route_service(&format!("/{}/{{*rest}}", S::NAME), service_fn(answer))
 }
 
-/// The codec of the services of etcd and Kahuna. That of tonic allocates 16 KiB for each call.
+/// A codec with small buffers; tonic's default allocates 16 KiB for each call. `proto/generator/main.rs` selects it for
+/// etcd and Kahuna. kapu's own services keep the default, because a pipeline fills large buffers.
 pub struct SmallCodec<Sent, Received>(PhantomData<(Sent, Received)>);
 
 impl<Sent, Received> Default for SmallCodec<Sent, Received> {
@@ -80,10 +81,10 @@ impl<Sent: Message + 'static, Received: Message + Default + 'static> Codec for S
     type Decoder = ProstDecoder<Received>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstEncoder::new(BufferSettings::new(BUFFER_BYTES, COLLECTED_BYTES))
+        ProstEncoder::new(BufferSettings::new(INITIAL_BUFFER_BYTES, YIELD_THRESHOLD_BYTES))
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        ProstDecoder::new(BufferSettings::new(BUFFER_BYTES, COLLECTED_BYTES))
+        ProstDecoder::new(BufferSettings::new(INITIAL_BUFFER_BYTES, YIELD_THRESHOLD_BYTES))
     }
 }

@@ -51,8 +51,8 @@ pub trait Caller: AdminCaller {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Outcome, CallError>>;
-    /// Whether each call goes to the same node, which finds the leader itself, and notices if that fails. A short
-    /// attempt then gains nothing, so the first one gets all the time.
+    /// Whether all calls go to one node, which forwards them to the leader and detects a failed leader. An early retry
+    /// then gains nothing, so the first attempt gets the whole timeout.
     fn finds_leader(&self) -> bool {
         false
     }

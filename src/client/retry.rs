@@ -63,7 +63,7 @@ pub struct Retry {
     attempt_start: Duration,
     timeout: Duration,
     /// The timeout of an attempt, if it is not a share of the time that is left.
-    attempt_timeout: Option<Duration>,
+    fixed_attempt_timeout: Option<Duration>,
     /// The endpoints that needed more time than an attempt had, each with the number of such attempts.
     slow: BTreeMap<String, u32>,
     is_command: bool,
@@ -95,7 +95,7 @@ impl Retry {
             start: now,
             attempt_start: now,
             timeout,
-            attempt_timeout: None,
+            fixed_attempt_timeout: None,
             slow: BTreeMap::new(),
             is_command: matches!(request, Request::Command(_)),
             backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
@@ -123,7 +123,7 @@ impl Retry {
 
     /// Each attempt may take this time, for example because the request waits for a lock or for events.
     pub const fn with_attempt_timeout(mut self, timeout: Duration) -> Self {
-        self.attempt_timeout = Some(timeout);
+        self.fixed_attempt_timeout = Some(timeout);
         self
     }
 
@@ -132,7 +132,7 @@ impl Retry {
     pub fn attempt_timeout(&self, endpoint: &str, now: Duration) -> Duration {
         let left = self.deadline().saturating_sub(now);
         let slower = self.slow.get(endpoint).map(|doublings| 1 << doublings.min(&8));
-        if let Some(timeout) = self.attempt_timeout {
+        if let Some(timeout) = self.fixed_attempt_timeout {
             return timeout.saturating_mul(slower.unwrap_or(1)).min(left);
         }
         let (share, max) = match slower {

@@ -9,12 +9,12 @@ pub const FIRST_TOKEN: &str = "`--first-token N`. For N, add 10^12 to the highes
 pub fn refused_or_copied(node: NodeId, address: &str) -> String {
     let steps = steps_to_replace(&node.to_string(), address);
     format!(
-        "What to do:\n\
-         - Run `kapu node list --endpoints {address}`. If it lists node {node} without `no reply`, that node runs elsewhere, and this data directory is a \
+        "What to do (the first case that applies):\n\
+         - If `kapu node list --endpoints {address}` lists node {node} without `no reply`, that node runs elsewhere, and this data directory is a \
          copy: do not use it, and do not remove the node.\n\
-         - If this is an old copy, start the node on its latest data directory.\n\
+         - If you have a newer data directory of this node, start the node on it.\n\
          - {WITHOUT_REPLICAS}.\n\
-         - Otherwise replace the node: {steps}"
+         - In all other cases, replace the node: {steps}"
     )
 }
 

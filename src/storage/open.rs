@@ -149,7 +149,8 @@ pub fn prepare(env: &Env) -> Result<(StorageId, Option<Home>), StorageError> {
     change_meta(env, |meta| Ok((begin(env, meta)?, meta.home()?)))
 }
 
-/// The node that the data directory of `env` belongs to, as in [`prepare`]. Creates nothing if it has no data files.
+/// The node that the data directory of `env` belongs to, if any. A missing or empty directory stays unchanged.
+/// Otherwise this calls [`prepare`], which needs write access.
 ///
 /// # Errors
 /// As [`open`].

@@ -29,6 +29,7 @@ pub fn as_etcd(mut response: Response<Body>) -> Response<Body> {
     response.map(with_frames_of_etcd)
 }
 
+/// Sends each message in a frame of its own, and sets the status text in the trailers.
 fn with_frames_of_etcd(mut body: Body) -> Body {
     let mut unsent = Bytes::new();
     let frames = stream::poll_fn(move |context| {

@@ -48,16 +48,22 @@ struct Etcd {
 
 pub fn router() -> Router {
     let bytes_max = limits::REQUEST_BYTES_MAX;
-    route(LeaseServer::new(EtcdApi).max_decoding_message_size(bytes_max))
-        .merge(route(LockServer::new(EtcdApi).max_decoding_message_size(bytes_max)))
-        .merge(route(ElectionServer::new(EtcdApi).max_decoding_message_size(bytes_max)))
-        .merge(route(
+    etcd_route(LeaseServer::new(EtcdApi).max_decoding_message_size(bytes_max))
+        .merge(etcd_route(
+            LockServer::new(EtcdApi).max_decoding_message_size(bytes_max),
+        ))
+        .merge(etcd_route(
+            ElectionServer::new(EtcdApi).max_decoding_message_size(bytes_max),
+        ))
+        .merge(etcd_route(
             MaintenanceServer::new(EtcdApi).max_decoding_message_size(bytes_max),
         ))
-        .merge(route(ClusterServer::new(EtcdApi).max_decoding_message_size(bytes_max)))
+        .merge(etcd_route(
+            ClusterServer::new(EtcdApi).max_decoding_message_size(bytes_max),
+        ))
 }
 
-fn route(server: impl Server) -> Router {
+fn etcd_route(server: impl Server) -> Router {
     route_with(server, |uri, response| {
         framing::as_etcd(explain_missing_method(uri, response))
     })
