@@ -281,6 +281,11 @@ pub trait StateMachine: Send {
     fn pause_ms(&self) -> u64 {
         0
     }
+    /// The longest time for which something that it has granted stays valid after `now`, in milliseconds. The pause of
+    /// a recovery should be at least that long.
+    fn longest_grant_ms(&self, _now: LogTime) -> u64 {
+        0
+    }
     /// A command that must be applied before all others, if the state needs one. A leader proposes it when it begins,
     /// and before its next command, until this returns `None`. It must be idempotent.
     fn opening(&self) -> Option<Bytes> {

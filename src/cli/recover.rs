@@ -4,6 +4,8 @@ use std::io::{BufRead, IsTerminal};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use humantime::format_duration;
+
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{note, print};
@@ -13,12 +15,14 @@ use crate::cli::settings::DATA_DIR_DEFAULT;
 use crate::env::Env;
 use crate::limits;
 use crate::network::GrpcNetwork;
-use crate::node::{RecoverError, check_recovery, last_entries, lost_commits, other_members, recover, stored_home};
+use crate::node::{
+    RecoverError, check_recovery, last_entries, longest_grant, lost_commits, other_members, recover, stored_home,
+};
 use crate::raft::Position;
 use crate::security::Credentials;
 use crate::service;
 use crate::storage::advice::FIRST_TOKEN;
-use crate::storage::{self, Home};
+use crate::storage::{self, Home, StorageError};
 use crate::types::{ClusterId, FencingToken, PartitionId};
 
 /// Arguments of `kapu recover`.
@@ -40,7 +44,7 @@ pub struct RecoverArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
-    /// Only run the checks, and show what this node has stored; needs write access, too
+    /// Run the checks and show the last entries, without recovering; needs write access to the data directory
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
 }
@@ -59,7 +63,7 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     }
     let env = seams::node_env(GrpcNetwork::default(), &args.data_dir)?;
     let home = stored_home(&env).map_err(refuse)?;
-    let others = other_members(&env).await.map_err(refuse)?;
+    let others = other_members(&env, &home).await.map_err(refuse)?;
     let old = OldCluster {
         name: &home.cluster,
         id: home.cluster_id,
@@ -69,13 +73,13 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
                  shows which node to recover",
     };
     old.check_stopped(credentials).await?;
-    let last = last_entries(&env).await.map_err(refuse)?;
+    let last = last_entries(&env, &home).await.map_err(refuse)?;
     note(warning(&home, &last));
-    warn_of_flaws(&env).await.map_err(refuse)?;
-    note(format_args!(
-        "the new cluster grants no locks for {:?} (--pause). That must cover your longest lease plus lock delay, or a lock can have two holders",
-        args.pause
-    ));
+    if args.dry_run {
+        print(&table(&home, &last))?;
+    }
+    warn_if_damaged_or_outdated(&env, &home).await.map_err(refuse)?;
+    note_pause(&env, &home, args.pause).await.map_err(refuse)?;
     let given = args.first_token.map(FencingToken);
     // Only the operator knows the tokens of partitions that this node lacks.
     let may_use_stored = given.is_some() || last.iter().all(|(_, last)| last.is_some());
@@ -87,9 +91,9 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
         ));
     }
     let machines = service::machines(first_token.unwrap_or(FencingToken(1)));
+    check_recovery(&env, &machines).await.map_err(refuse)?;
     if args.dry_run {
-        check_recovery(&env, &machines).await.map_err(refuse)?;
-        note("this node can be recovered; that was not done, because of --dry-run");
+        note("this node can be recovered. To recover it, run this command without --dry-run");
         return Ok(Exit::Yes);
     }
     if !args.yes && !confirmed()? {
@@ -109,24 +113,54 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
 }
 
 /// Prints each sign that the data directory is not the best one to recover.
-async fn warn_of_flaws(env: &Env) -> Result<(), RecoverError> {
-    if let Some(reason) = lost_commits(env).await? {
+async fn warn_if_damaged_or_outdated(env: &Env, home: &Home) -> Result<(), StorageError> {
+    if let Some(reason) = lost_commits(env, home).await? {
         note(format_args!(
-            "this data directory is damaged, and may lack the last granted locks; {reason}. If a file was moved or replaced, cancel, and \
-             put the original back"
+            "this data directory is damaged, and may lack the last granted locks; {reason}. If a file was moved or replaced, put the \
+             original back before you recover"
         ));
     }
-    if storage::is_refused(env)? {
+    if storage::is_refused_by_any_peer(env)? {
         note(
-            "other nodes have refused this data directory, so it is probably an old copy. Use a later one if you have one",
+            "at least one node has refused this data directory, so it may be an old copy. If you have a newer one, recover that instead",
         );
     }
     if storage::is_recovering(env)? {
         note(
-            "an earlier recovery of this data directory was interrupted. It may have added entries, so do not compare them with those of other nodes",
+            "a recovery of this data directory was interrupted, and may have raised its terms. Do not compare its last entries with those of other \
+             nodes. This node cannot start until you repeat the recovery",
         );
     }
     Ok(())
+}
+
+async fn note_pause(env: &Env, home: &Home, pause: Duration) -> Result<(), StorageError> {
+    note(format_args!(
+        "the new cluster grants no locks for {} (--pause). That must cover your longest lease plus lock delay, or a lock can have two holders",
+        format_duration(pause)
+    ));
+    let longest = longest_grant(env, home, &service::machines(FencingToken(1))).await?;
+    if longest > pause {
+        note(format_args!(
+            "WARNING: --pause is too short. A lease on this disk has {} left, with its lock delay, and the lost locks may have such leases, too",
+            format_duration(longest)
+        ));
+    }
+    Ok(())
+}
+
+/// The last entry of each partition that the node has.
+fn table(home: &Home, last: &[(PartitionId, Option<Position>)]) -> String {
+    let row = |(partition, last): &(PartitionId, Option<Position>)| {
+        let Position { term, index } = (*last)?;
+        let name = match *partition == PartitionId::system(home.partitions) {
+            true => "system".to_owned(),
+            false => partition.to_string(),
+        };
+        Some(format!("{name:<9} {:>10} {:>12}\n", term.0, index.0))
+    };
+    let rows: String = last.iter().filter_map(row).collect();
+    format!("cluster {}\nPARTITION       TERM        INDEX\n{rows}", home.cluster_id)
 }
 
 fn next_steps(home: &Home, cluster: ClusterId, args: &RecoverArgs) -> String {
@@ -156,13 +190,6 @@ fn warning(home: &Home, last: &[(PartitionId, Option<Position>)]) -> String {
             home.partitions
         ),
     };
-    let last = last
-        .iter()
-        .filter_map(|(partition, last)| Some((partition, (*last)?)))
-        .map(|(partition, Position { term, index })| match *partition {
-            system if system == PartitionId::system(home.partitions) => format!("system: {term}/{index}"),
-            partition => format!("{partition}: {term}/{index}"),
-        });
     format!(
         "A recovery creates a new cluster from node {node}, in place of the cluster {name:?} ({cluster}).\n\
          - {missing}.\n\
@@ -170,15 +197,13 @@ fn warning(home: &Home, last: &[(PartitionId, Option<Position>)]) -> String {
          - If this data was saved before a start with --first-token, run this command with {FIRST_TOKEN}.\n\
          If the cluster has ever had other nodes:\n\
          - Nodes that this one does not know may still run.\n\
-         - The last entries of this node, as partition: term/index, are {last}. If the disks of several nodes remain, compare this line on all of them: run this \
-         command there with --dry-run. For each partition, the higher term is newer; if the terms are equal, the higher index. Recover the node \
-         that is newest in all partitions. If there is none, each choice loses locks. Compare only disks of the cluster {cluster}: one that was \
-         recovered before has another id, and its terms are higher also if it lacks locks.\n\
+         - If the disks of several nodes remain, run this command with --dry-run on each, and compare the tables. In a partition, the higher term is \
+         newer; if the terms are equal, the higher index. Recover the node that is newest in all partitions. If there is none, each choice loses \
+         locks. Compare only tables with the same cluster id: a disk that was recovered before has higher terms, even if it lacks locks.\n\
          - Locks that were stored only on the other nodes are lost, and locks that were released there may be held again.\n\
          - After the recovery, the other nodes must never start again: delete their data directories. If a majority of the nodes can be started, start them instead.\n\
          - Do this on one node only.",
         node = home.node_id,
-        last = last.collect::<Vec<_>>().join(", "),
         name = home.cluster,
         cluster = home.cluster_id,
     )

@@ -190,7 +190,7 @@ fn leads_to(address: &str, listen: &str) -> bool {
 /// it was created.
 fn with_stored(mut config: ServeConfig, env: &Env) -> Result<ServeConfig, Failure> {
     let home = storage::home(env).map_err(|error| not_started(error.into()))?;
-    // Only members are refused. Without this check, the node would found a new cluster.
+    // Without this check, the flag on an empty directory would found a new cluster.
     if home.is_none() && config.node.ignore_refusal {
         let directory = config.data_dir.display();
         return Err(Failure::new(

@@ -67,6 +67,13 @@ impl Hold {
         !self.is_lost && (self.owner.session().is_some() || resource.as_str().starts_with(SESSION_PREFIX))
     }
 
+    /// The time after `now` until its lease and its lock delay have ended, in milliseconds.
+    pub fn left_with_delay_ms(&self, now: LogTime) -> u64 {
+        // The lease of a lost hold includes the delay.
+        let delay_ms = if self.is_lost { 0 } else { self.lock_delay_ms };
+        now.until(self.lease_end).saturating_add(delay_ms.into())
+    }
+
     /// The hold after its owner has lost it. It keeps the lock closed for the rest of the lease, and for the delay.
     pub fn into_lost(self) -> Self {
         let delay_ms = if self.is_confirmed { self.lock_delay_ms } else { 0 };

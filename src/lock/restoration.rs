@@ -59,6 +59,7 @@ impl Restoration {
                 self.pause_left_ms = self.pause_left_ms.max(now.until(paused_until));
             }
             Saved::Hold(resource, mut hold) => {
+                self.lease_ms_max = self.lease_ms_max.max(hold.left_with_delay_ms(now));
                 let left_ms = now.until(hold.lease_end);
                 hold.since = LogTime(Self::START.0.saturating_sub(hold.since.until(now)));
                 hold.lease_end = Self::START.after(left_ms);
@@ -67,7 +68,6 @@ impl Restoration {
                     self.of_sessions += 1;
                 }
                 self.holds += 1;
-                self.lease_ms_max = self.lease_ms_max.max(left_ms.saturating_add(hold.lock_delay_ms.into()));
                 self.rows[resource.partition(self.partitions).0 as usize].push(rows::encode_hold(&resource, &hold));
             }
         }

@@ -1,37 +1,28 @@
-//! Reads what a storage contains while no partition runs on it: for the checks of a start, a join and a recovery.
+//! Opens and reads a storage while no partition runs on it: for the checks of a start, a join and a recovery.
 //!
 //! The entries at the end of a log count, also if they are not committed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::env::Env;
 use crate::limits;
 use crate::machine::{NewMachine, Outbox, StateMachine, Ticket};
 use crate::map::ClusterMap;
-use crate::node::RecoverError;
 use crate::node::partitions::first_members;
 use crate::raft::{Entry, HardState, Membership, Position, is_membership};
 use crate::storage::{self, FailureHandler, Home, LogStore, Opened, Purpose, StateMark, StorageError};
-use crate::types::{NodeId, PartitionId};
+use crate::types::{LogTime, NodeId, PartitionId};
 use crate::wire::placement::decode_row;
 use crate::wire::{decode_batch, decode_map_command};
-
-/// The node and the cluster that the data directory of `env` belongs to.
-///
-/// # Errors
-/// [`RecoverError`] if it belongs to none.
-pub fn stored_home(env: &Env) -> Result<Home, RecoverError> {
-    storage::home(env)?.ok_or(RecoverError::NoCluster)
-}
 
 /// The client addresses of the other nodes of the cluster, as far as they are stored in the data directory of `env`.
 ///
 /// # Errors
-/// As [`stored_home`].
-pub async fn other_members(env: &Env) -> Result<BTreeMap<NodeId, String>, RecoverError> {
-    let home = stored_home(env)?;
-    let opened = inspect(env, &home)?;
+/// As [`storage::open()`].
+pub async fn other_members(env: &Env, home: &Home) -> Result<BTreeMap<NodeId, String>, StorageError> {
+    let opened = open_for_inspection(env, home)?;
     let map = newest_map(&opened, PartitionId::system(home.partitions));
     opened.close().await;
     let others = map?.nodes.into_iter().filter(|(node, _)| *node != home.node_id);
@@ -41,7 +32,7 @@ pub async fn other_members(env: &Env) -> Result<BTreeMap<NodeId, String>, Recove
 /// Whether `node` is the only voter of some partition on its storage.
 pub(super) fn is_only_voter(opened: &Opened, node: NodeId, partitions: u32) -> Result<bool, StorageError> {
     let is_alone = |partition| {
-        Ok(Ending::read(opened, node, partitions, partition)?
+        Ok(LogEnd::read(opened, node, partitions, partition)?
             .members
             .is_alone(node))
     };
@@ -51,19 +42,18 @@ pub(super) fn is_only_voter(opened: &Opened, node: NodeId, partitions: u32) -> R
 
 /// The members of the cluster after all entries of the log, committed or not.
 pub(super) fn newest_members(opened: &Opened, node: NodeId, partitions: u32) -> Result<Membership, StorageError> {
-    Ok(Ending::read(opened, node, partitions, PartitionId::system(partitions))?.members)
+    Ok(LogEnd::read(opened, node, partitions, PartitionId::system(partitions))?.members)
 }
 
 /// The last log entry of each partition on a stopped node, to find the best of several remaining nodes: as in
-/// elections, a later term is newer, then a higher index. `None` if the node lacks the partition. Changes nothing.
+/// elections, a later term is newer, then a higher index. `None` if the node lacks the partition.
 ///
 /// # Errors
-/// As [`stored_home`].
-pub async fn last_entries(env: &Env) -> Result<Vec<(PartitionId, Option<Position>)>, RecoverError> {
-    let home = stored_home(env)?;
-    let opened = inspect(env, &home)?;
+/// As [`storage::open()`].
+pub async fn last_entries(env: &Env, home: &Home) -> Result<Vec<(PartitionId, Option<Position>)>, StorageError> {
+    let opened = open_for_inspection(env, home)?;
     let last = |partition| {
-        let Ending { last, is_complete, .. } = Ending::read(&opened, home.node_id, home.partitions, partition)?;
+        let LogEnd { last, is_complete, .. } = LogEnd::read(&opened, home.node_id, home.partitions, partition)?;
         Ok((partition, is_complete.then_some(last)))
     };
     let entries = PartitionId::all(home.partitions).map(last).collect();
@@ -74,24 +64,38 @@ pub async fn last_entries(env: &Env) -> Result<Vec<(PartitionId, Option<Position
 /// Why the data directory of `env` may lack its last commits; `None` if it has all. A recovery accepts such a loss.
 ///
 /// # Errors
-/// As [`stored_home`].
-pub async fn lost_commits(env: &Env) -> Result<Option<String>, RecoverError> {
-    match open(env, &stored_home(env)?, Purpose::FindLoss, Arc::new(|_| ())) {
+/// As [`storage::open()`].
+pub async fn lost_commits(env: &Env, home: &Home) -> Result<Option<String>, StorageError> {
+    match open_stopped(env, home, Purpose::FindLoss, Arc::new(|_| ())) {
         Ok(opened) => {
             opened.close().await;
             Ok(None)
         }
         Err(StorageError::LostCommits { file, reason }) => Ok(Some(format!("{file}: {reason}"))),
-        Err(error) => Err(error.into()),
+        Err(error) => Err(error),
     }
 }
 
-/// The state of a partition after all entries of the log, committed or not.
+/// The greatest [`StateMachine::longest_grant_ms`] of all partitions on a stopped node.
+///
+/// # Errors
+/// As [`storage::open()`].
+pub async fn longest_grant(env: &Env, home: &Home, machines: &NewMachine) -> Result<Duration, StorageError> {
+    let opened = open_for_inspection(env, home)?;
+    let longest = (0..home.partitions).try_fold(Duration::ZERO, |longest, partition| {
+        let (machine, now) = newest_state(&opened, PartitionId(partition), machines)?;
+        Ok(longest.max(Duration::from_millis(machine.longest_grant_ms(now))))
+    });
+    opened.close().await;
+    longest
+}
+
+/// The state of a partition after all entries of the log, committed or not, and its log time.
 pub(super) fn newest_state(
     opened: &Opened,
     partition: PartitionId,
     machines: &NewMachine,
-) -> Result<Box<dyn StateMachine>, StorageError> {
+) -> Result<(Box<dyn StateMachine>, LogTime), StorageError> {
     let mut machine = machines(partition);
     let mark = opened
         .state
@@ -119,15 +123,15 @@ pub(super) fn newest_state(
             }
         }
     })?;
-    Ok(machine)
+    Ok((machine, now))
 }
 
-pub(super) fn inspect(env: &Env, home: &Home) -> Result<Opened, StorageError> {
-    open(env, home, Purpose::Inspect, Arc::new(|_| ()))
+pub(super) fn open_for_inspection(env: &Env, home: &Home) -> Result<Opened, StorageError> {
+    open_stopped(env, home, Purpose::Inspect, Arc::new(|_| ()))
 }
 
 /// Opens the data directory while no node runs on it.
-pub(super) fn open(
+pub(super) fn open_stopped(
     env: &Env,
     home: &Home,
     purpose: Purpose,
@@ -165,7 +169,7 @@ pub(super) fn newest_map(opened: &Opened, system: PartitionId) -> Result<Cluster
 }
 
 /// The end of the log of a partition.
-pub(super) struct Ending {
+pub(super) struct LogEnd {
     pub last: Position,
     /// Whether the log is replaced, because it lacks the last entry in the rows. Either a snapshot was installed, or
     /// the last commits are lost.
@@ -177,7 +181,7 @@ pub(super) struct Ending {
     pub mark: StateMark,
 }
 
-impl Ending {
+impl LogEnd {
     /// Reads the log of `partition`, which is one of `partitions`, on the storage of `node`.
     pub(super) fn read(
         opened: &Opened,

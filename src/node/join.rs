@@ -117,7 +117,7 @@ async fn find_members(
         }
         // The address may belong to another cluster by now, or a member has lost its data directory and has founded
         // one.
-        Some(other) if !is_recovered && has_members(env).await => note(format!(
+        Some(other) if !is_recovered && has_members(env, home).await => note(format!(
             "--join leads to cluster {other}, but this node is a member of cluster {}, and continues there. Correct --join. If that node was a member, \
              too, and has lost its data directory, stop it",
             home.cluster_id
@@ -131,8 +131,8 @@ async fn find_members(
 }
 
 /// Whether the cluster of the data directory has other nodes.
-async fn has_members(env: &Env) -> bool {
-    other_members(env).await.is_ok_and(|members| !members.is_empty())
+async fn has_members(env: &Env, home: &Home) -> bool {
+    other_members(env, home).await.is_ok_and(|members| !members.is_empty())
 }
 
 async fn wait_for_admission(

@@ -125,7 +125,9 @@ pub use crate::config::{LogEngine, NodeConfig};
 pub use crate::env::Env;
 pub use crate::error::PartitionError;
 pub use crate::events::{Events, Lagged, NodeEvent};
-pub use crate::machine::{Answer, AppliedAs, Outbox, Recovery, RestoreError, Row, StateEvent, StateMachine, Ticket};
+pub use crate::machine::{
+    Answer, AppliedAs, NewMachine, Outbox, Recovery, RestoreError, Row, StateEvent, StateMachine, Ticket,
+};
 pub use crate::network::{GrpcNetwork, MemoryNetwork, PeerProtocol};
 pub use crate::partition::{WatchRequest, Watched};
 #[doc(inline)]
@@ -133,10 +135,10 @@ pub use crate::storage;
 pub use crate::types::{LogTime, NodeId, PartitionId, Revision};
 pub use builder::{NodeBuilder, OpenStorage};
 pub use handle::NodeHandle;
-pub use inspect::{last_entries, lost_commits, other_members, stored_home};
+pub use inspect::{last_entries, longest_grant, lost_commits, other_members};
 pub use join::{JoinError, OnProgress};
 use mailboxes::Mailboxes;
-pub use recovery::{RecoverError, check_recovery, recover};
+pub use recovery::{RecoverError, check_recovery, recover, stored_home};
 pub use restore::{InitialState, restore};
 
 /// How long a stopping node waits until other nodes have taken over its leaderships.

@@ -18,7 +18,7 @@ use crate::env::Env;
 use crate::hlc::Hlc;
 use crate::machine::{NewMachine, Recovery};
 use crate::map::{ClusterMap, MapCommand};
-use crate::node::inspect::{Ending, inspect, newest_map, newest_state, open, stored_home};
+use crate::node::inspect::{LogEnd, newest_map, newest_state, open_for_inspection, open_stopped};
 use crate::raft::{Entry, HardState, Persist};
 use crate::storage::{self, Home, LogWrite, Opened, Purpose, StorageError};
 use crate::types::{ClusterId, NodeId, PartitionId, PersistId};
@@ -47,12 +47,21 @@ pub enum RecoverError {
     Storage(#[from] StorageError),
 }
 
+/// The node and the cluster that the data directory of `env` belongs to.
+///
+/// # Errors
+/// [`RecoverError`] if it belongs to none.
+pub fn stored_home(env: &Env) -> Result<Home, RecoverError> {
+    storage::home(env)?.ok_or(RecoverError::NoCluster)
+}
+
 /// Makes the node on the data directory of `env` the only node of a new cluster, and returns the id of that cluster.
-/// `machines` creates the state machines of the node. The new cluster grants nothing for the time `pause`. If there is
-/// a longer pause of an earlier recovery, that one counts, unless `ends_pause` is true.
+/// `machines` creates the state machines of the node. [`super::StateMachine::succession`] gets `pause` and
+/// `ends_pause`. With locks, the new cluster grants nothing for that time. If there is a longer pause of an earlier
+/// recovery, that one counts, unless `ends_pause` is true.
 ///
 /// If this node is not a voter of a partition, the state of that partition is lost. This is accepted only if the state
-/// machine has a command that makes an empty state safe: [`StateMachine::opening`].
+/// machine has a command that makes an empty state safe: [`super::StateMachine::opening`].
 ///
 /// # Errors
 /// [`RecoverError`]. If a recovery was interrupted, it must be repeated before the node can start.
@@ -89,7 +98,7 @@ pub(super) async fn rewrite<E: From<StorageError>>(
 ) -> Result<(), E> {
     let failure = Arc::new(OnceLock::new());
     let seen = Arc::clone(&failure);
-    let opened = open(
+    let opened = open_stopped(
         env,
         home,
         Purpose::Recover,
@@ -100,17 +109,19 @@ pub(super) async fn rewrite<E: From<StorageError>>(
     // The first storage error is more useful than the error of the write that was not completed.
     failure.get().map_or(result, |error| Err(error.clone().into()))?;
     // A later recovery accepts the loss of commits only after the last start. These writes must never be lost.
-    open(env, home, Purpose::Recover, Arc::new(|_| ()))?.close().await;
+    open_stopped(env, home, Purpose::Recover, Arc::new(|_| ()))?
+        .close()
+        .await;
     Ok(())
 }
 
-/// The first step of [`recover`]: checks that the node can continue each partition. Changes nothing.
+/// The first step of [`recover`]: checks that the node can continue each partition. Changes no state.
 ///
 /// # Errors
 /// As [`recover`].
 pub async fn check_recovery(env: &Env, machines: &NewMachine) -> Result<(), RecoverError> {
     let home = stored_home(env)?;
-    let opened = inspect(env, &home)?;
+    let opened = open_for_inspection(env, &home)?;
     let result = check_partitions(&opened, &home, machines);
     opened.close().await;
     result
@@ -119,7 +130,7 @@ pub async fn check_recovery(env: &Env, machines: &NewMachine) -> Result<(), Reco
 fn check_partitions(opened: &Opened, home: &Home, machines: &NewMachine) -> Result<(), RecoverError> {
     let mut lacks_some = false;
     for partition in PartitionId::all(home.partitions) {
-        if !Ending::read(opened, home.node_id, home.partitions, partition)?.is_complete {
+        if !LogEnd::read(opened, home.node_id, home.partitions, partition)?.is_complete {
             lacks_some = true;
             if partition == PartitionId::system(home.partitions) || machines(partition).opening().is_none() {
                 return Err(RecoverError::NoVoter(home.node_id, partition));
@@ -127,7 +138,7 @@ fn check_partitions(opened: &Opened, home: &Home, machines: &NewMachine) -> Resu
         }
     }
     for partition in (0..home.partitions).map(PartitionId).filter(|_| lacks_some) {
-        if newest_state(opened, partition, machines)?.opening().is_none() {
+        if newest_state(opened, partition, machines)?.0.opening().is_none() {
             return Err(RecoverError::StartTooLow(partition));
         }
     }
@@ -173,14 +184,14 @@ async fn prepare(
     commands: Vec<Bytes>,
     revision: u64,
 ) -> Result<(), RecoverError> {
-    let Ending {
+    let LogEnd {
         last,
         is_replaced,
         members,
         hard_state,
         mark,
         ..
-    } = Ending::read(opened, home.node_id, home.partitions, partition)?;
+    } = LogEnd::read(opened, home.node_id, home.partitions, partition)?;
     let term = hard_state.term.max(last.term).next();
     let batch = (!commands.is_empty()).then(|| encode_batch(mark.log_time, Hlc(0), false, commands));
     let payloads = [members.survived_by(home.node_id, revision).encode()]

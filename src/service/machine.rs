@@ -271,6 +271,10 @@ impl StateMachine for LockMachine {
         self.table.pause().map_or(0, |pause| pause.start.until(pause.end))
     }
 
+    fn longest_grant_ms(&self, now: LogTime) -> u64 {
+        self.table.longest_lease_ms(now)
+    }
+
     fn opening(&self) -> Option<Bytes> {
         let succession = Succession {
             first_token: self.first_token,

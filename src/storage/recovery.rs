@@ -46,11 +46,11 @@ pub fn is_recovering(env: &Env) -> Result<bool, StorageError> {
     change_meta(env, |meta| Ok(meta.recovering()?.is_some()))
 }
 
-/// Whether other nodes have refused the directory. A recovery deletes that fact.
+/// Whether at least one peer refused the directory at the end of its last run. A recovery deletes the stored refusals.
 ///
 /// # Errors
 /// As [`super::open()`].
-pub fn is_refused(env: &Env) -> Result<bool, StorageError> {
+pub fn is_refused_by_any_peer(env: &Env) -> Result<bool, StorageError> {
     change_meta(env, |meta| Ok(meta.refusal()?.is_some() || !meta.doubts()?.is_empty()))
 }
 

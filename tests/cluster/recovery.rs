@@ -156,17 +156,23 @@ async fn the_remaining_node_with_the_latest_data_is_recognized_before_anything_i
     cluster.kill(NodeId(2));
     let mut found = Vec::new();
     for id in [NodeId(3), NodeId(1)] {
-        let output = recover(&cluster, id, &[]).await;
-        assert_eq!(output.status.code(), Some(2), "without a confirmation");
-        let words = stderr(&output);
-        let (_, last) = words.split_once("term/index, are ").expect("the last entries");
-        let (last, _) = last.split_once(". ").expect("the end of the sentence");
-        let position = |entry: &str| -> Option<(u64, u64)> {
-            let (term, index) = entry.split_once(": ")?.1.split_once('/')?;
-            Some((term.parse().ok()?, index.parse().ok()?))
+        let output = recover(&cluster, id, &["--dry-run"]).await;
+        assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+        // Only node 1 has the lock, whose lease is longer than the pause.
+        assert_eq!(
+            stderr(&output).contains("--pause is too short"),
+            id == NodeId(1),
+            "{output:?}"
+        );
+        let position = |row: &str| -> Option<(u64, u64)> {
+            let mut cells = row.split_whitespace().skip(1);
+            Some((cells.next()?.parse().ok()?, cells.next()?.parse().ok()?))
         };
+        let table = String::from_utf8_lossy(&output.stdout);
         found.push(
-            last.split(", ")
+            table
+                .lines()
+                .skip(2)
                 .map(position)
                 .collect::<Option<Vec<_>>>()
                 .expect("numbers"),

@@ -121,7 +121,7 @@ fn a_disk_that_peers_refused_is_refused_at_the_next_start() {
     (opened.remember)(Fact::Refused(reason.clone()), Box::new(|| ()));
     close(opened);
     let env = env_with_threads(FileDisk::new(directory.path()));
-    assert!(storage::is_refused(&env).unwrap());
+    assert!(storage::is_refused_by_any_peer(&env).unwrap());
     for _ in 0..2 {
         let message = refused(directory.path(), &identity(2));
         assert!(
@@ -134,7 +134,7 @@ fn a_disk_that_peers_refused_is_refused_at_the_next_start() {
         ..Options::default()
     };
     close(storage::open_with(&env, &identity(2), no_failure(), options).unwrap());
-    assert!(!storage::is_refused(&env).unwrap());
+    assert!(!storage::is_refused_by_any_peer(&env).unwrap());
     close(open(directory.path(), &identity(2)).unwrap());
 }
 

@@ -242,8 +242,8 @@ pub fn other_partitions(partitions: usize, given: u32) -> Failure {
     )
 }
 
-/// Checks that this node can listen on its addresses, before the steps that cannot be undone. The cluster would admit a
-/// node that cannot start, and keep it as a dead member. A copy of a data directory would become the original.
+/// Checks that this node can listen on its addresses. Without this check, a start that fails at a busy port could leave
+/// a dead member in the cluster, or mark a copied data directory as the original.
 async fn check_ports(config: &ServeConfig) -> Result<(), Failure> {
     let peers = config
         .node
@@ -253,13 +253,12 @@ async fn check_ports(config: &ServeConfig) -> Result<(), Failure> {
     // Both stay bound until the end of the check, so two equal addresses are refused, too.
     let mut bound = Vec::new();
     for (flag, address) in peers.into_iter().chain([("--listen", config.listen.as_str())]) {
-        let listener = server::bind(address).await;
-        bound.push(listener.map_err(|error| {
-            Failure::new(
-                Exit::No,
-                format_args!("{error}; choose another address with {flag}. The cluster was not changed"),
-            )
-        })?);
+        let advice = match bound.is_empty() || config.node.peer_listen.as_deref() != Some(address) {
+            true => format!("choose another address with {flag}"),
+            false => "--listen and --peer-listen must differ".to_owned(),
+        };
+        let refuse = |error| Failure::new(Exit::No, format_args!("{error}; {advice}. The cluster was not changed"));
+        bound.push(server::bind(address).await.map_err(refuse)?);
     }
     Ok(())
 }

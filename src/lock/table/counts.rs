@@ -39,6 +39,13 @@ impl Table {
         self.is_paused().then_some(self.now..self.paused_until)
     }
 
+    /// The longest time that a lease has left, with its lock delay. This reads all holds.
+    #[must_use]
+    pub fn longest_lease_ms(&self, now: LogTime) -> u64 {
+        let left = self.holds.iter().map(|(_, hold)| hold.left_with_delay_ms(now));
+        left.max().unwrap_or_default()
+    }
+
     /// The number of holds.
     #[must_use]
     pub const fn held(&self) -> usize {
