@@ -75,7 +75,8 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     old.check_stopped(credentials).await?;
     let last = last_entries(&env, &home).await.map_err(refuse)?;
     note(warning(&home, &last));
-    if args.dry_run {
+    // An interrupted recovery has the old cluster id, and may have higher terms.
+    if args.dry_run && !storage::is_recovering(&env).map_err(refuse)? {
         print(&table(&home, &last))?;
     }
     warn_if_damaged_or_outdated(&env, &home).await.map_err(refuse)?;
@@ -127,24 +128,25 @@ async fn warn_if_damaged_or_outdated(env: &Env, home: &Home) -> Result<(), Stora
     }
     if storage::is_recovering(env)? {
         note(
-            "a recovery of this data directory was interrupted, and may have raised its terms. Do not compare its last entries with those of other \
-             nodes. This node cannot start until you repeat the recovery",
+            "a recovery of this data directory was interrupted, and may have raised its terms. So its last entries cannot be compared with those of \
+             other nodes. This node cannot start until you repeat the recovery",
         );
     }
     Ok(())
 }
 
 async fn note_pause(env: &Env, home: &Home, pause: Duration) -> Result<(), StorageError> {
-    note(format_args!(
-        "the new cluster grants no locks for {} (--pause). That must cover your longest lease plus lock delay, or a lock can have two holders",
-        format_duration(pause)
-    ));
     let longest = longest_grant(env, home, &service::machines(FencingToken(1))).await?;
+    note(format_args!(
+        "the new cluster grants no locks for at least {} (--pause). That must cover your longest lease plus lock delay, or a lock can have two \
+         holders. The longest lease on this disk has {} left, with its lock delay. Your clients may use longer ones",
+        format_duration(pause),
+        format_duration(longest)
+    ));
     if longest > pause {
-        note(format_args!(
-            "WARNING: --pause is too short. A lease on this disk has {} left, with its lock delay, and the lost locks may have such leases, too",
-            format_duration(longest)
-        ));
+        note(
+            "WARNING: --pause is shorter than that lease, so a lock that only the lost nodes had stored may get a second holder",
+        );
     }
     Ok(())
 }
@@ -170,10 +172,11 @@ fn next_steps(home: &Home, cluster: ClusterId, args: &RecoverArgs) -> String {
     };
     format!(
         "node {} is now the only node of cluster {cluster}\n\
-         Start it as before. It grants no locks in the first {:?} after its start{or_longer}.\n\
+         Start it as before. It grants no locks in the first {} after its start{or_longer}.\n\
          Clients that start from now on need KAPU_CLUSTER={cluster}, or only the address of this node as endpoint.\n\
          Then add new nodes, each with an empty data directory: kapu serve --join CLIENT_ADDR --peer-listen PEER_ADDR --listen ADDR --data-dir DIR\n",
-        home.node_id, args.pause
+        home.node_id,
+        format_duration(args.pause)
     )
 }
 

@@ -49,6 +49,11 @@ pub(super) struct Waiter {
 }
 
 impl Waiter {
+    /// The time after `now` for which it can keep the lock closed if it gets it, in milliseconds.
+    pub fn left_with_delay_ms(&self, now: LogTime) -> u64 {
+        now.until(self.lease_end).saturating_add(self.lock_delay_ms.into())
+    }
+
     fn key(&self) -> (Resource, Owner, AcquisitionId) {
         (self.resource.clone(), self.owner.clone(), self.acquisition)
     }

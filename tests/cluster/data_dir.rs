@@ -576,7 +576,9 @@ async fn a_dry_run_reports_an_interrupted_recovery() {
     let is_reported = async || {
         let output = run(kapu().args(["recover", "--dry-run", "--data-dir"]).arg(single.data())).await;
         assert!(output.status.success(), "{output:?}");
-        stderr(&output).contains("was interrupted")
+        let is_reported = stderr(&output).contains("was interrupted");
+        assert_eq!(output.stdout.is_empty(), is_reported, "{output:?}");
+        is_reported
     };
     assert!(!is_reported().await);
     storage::begin_recovery(&Env::system(&single.data()).unwrap()).unwrap();

@@ -160,7 +160,7 @@ async fn the_remaining_node_with_the_latest_data_is_recognized_before_anything_i
         assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
         // Only node 1 has the lock, whose lease is longer than the pause.
         assert_eq!(
-            stderr(&output).contains("--pause is too short"),
+            stderr(&output).contains("--pause is shorter"),
             id == NodeId(1),
             "{output:?}"
         );

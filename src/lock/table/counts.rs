@@ -39,11 +39,12 @@ impl Table {
         self.is_paused().then_some(self.now..self.paused_until)
     }
 
-    /// The longest time that a lease has left, with its lock delay. This reads all holds.
+    /// The longest time that a lease has left, with its lock delay. This reads all holds and all waiters.
     #[must_use]
     pub fn longest_lease_ms(&self, now: LogTime) -> u64 {
-        let left = self.holds.iter().map(|(_, hold)| hold.left_with_delay_ms(now));
-        left.max().unwrap_or_default()
+        let of_holds = self.holds.iter().map(|(_, hold)| hold.left_with_delay_ms(now));
+        let of_waiters = self.waiters.iter().map(|(_, waiter)| waiter.left_with_delay_ms(now));
+        of_holds.chain(of_waiters).max().unwrap_or_default()
     }
 
     /// The number of holds.
@@ -56,5 +57,30 @@ impl Table {
     #[must_use]
     pub fn waiter_count(&self) -> usize {
         self.waiters.count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lock::{Acquire, Command};
+    use crate::machine::Ticket;
+    use crate::types::{AcquisitionId, Index, Owner, Resource};
+
+    /// Symptom: `kapu recover` did not count a waiter, which may have got the lock on the lost nodes.
+    #[test]
+    fn the_longest_lease_includes_delays_and_waiters() {
+        let mut table = Table::default();
+        for (number, owner, ttl_ms, expected) in [(0, b"a", 1_000, 1_030), (1, b"b", 5_000, 5_030)] {
+            let (resource, owner) = (Resource::new("x").unwrap(), Owner::new(owner).unwrap());
+            let wanted = Acquire {
+                lock_delay_ms: 50,
+                ..Acquire::new(resource, owner, ttl_ms, AcquisitionId(1)).waiting()
+            };
+            let index = Index(1);
+            table.apply(LogTime(0), Ticket { index, number }, &Command::Lock(wanted));
+            assert_eq!(table.longest_lease_ms(LogTime(20)), expected);
+        }
+        assert_eq!(table.waiter_count(), 1);
     }
 }
