@@ -140,6 +140,7 @@ scripts! {
     a_read_needs_a_majority_that_answers_after_it_began
     a_read_waits_for_the_entry_that_opens_the_term
     a_read_while_handing_over_needs_a_majority_too
+    a_repeated_vote_request_does_not_delay_the_next_election
     a_refusal_contains_the_term
     a_rejection_commits_nothing
     a_removed_node_that_keeps_campaigning_deposes_no_leader
@@ -190,6 +191,7 @@ scripts! {
     granting_a_pre_vote_is_no_leader_contact
     handing_over_gives_up_after_an_election_time
     handing_over_sends_everything_first
+    handing_over_survives_lost_vote_requests
     late_acknowledgement_does_not_stop_a_restarted_leader
     late_writes_of_a_deposed_leader_are_not_counted
     leadership_goes_to_a_voter_and_never_to_a_learner

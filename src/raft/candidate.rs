@@ -16,6 +16,8 @@ use crate::types::{NodeId, Term};
 pub struct Candidate {
     /// Whether this is a pre-vote: the candidate only asks whether it would win.
     pub pre: bool,
+    /// Whether the last leader has asked for this election.
+    transfer: bool,
     /// The votes so far.
     votes: BTreeMap<NodeId, bool>,
 }
@@ -31,6 +33,7 @@ impl Raft {
         self.restart_election_timer();
         self.role = RoleState::Candidate(Candidate {
             pre: true,
+            transfer: false,
             votes: BTreeMap::from([(self.id(), true)]),
         });
         let (term, last) = (self.term().next(), self.log.last());
@@ -48,6 +51,7 @@ impl Raft {
         self.enter_next_term();
         self.role = RoleState::Candidate(Candidate {
             pre: false,
+            transfer,
             votes: BTreeMap::new(),
         });
         let last = self.log.last();
@@ -56,12 +60,28 @@ impl Raft {
         }
     }
 
+    /// In a transfer, asks the voters that have not replied again after each heartbeat interval. No pre-vote has shown
+    /// that its messages arrive: if this node has just started, its peers drop the first ones.
+    pub(super) fn repeat_vote_requests(&mut self) {
+        let RoleState::Candidate(Candidate { transfer, votes, .. }) = &self.role else {
+            return;
+        };
+        if !transfer || !self.hard_state_is_durable() || !self.elapsed.is_multiple_of(self.config.heartbeat_ticks) {
+            return;
+        }
+        let (mut silent, last) = (self.other_voters(), self.log.last());
+        silent.retain(|peer| !votes.contains_key(peer));
+        for peer in silent {
+            self.send(peer, Body::Vote { last, transfer: true });
+        }
+    }
+
     /// Counts the own vote when the write with it is durable. The vote requests leave at the same moment, so the time
     /// for the replies starts now.
     pub(super) fn count_own_vote(&mut self) {
         if self.hard_state_is_durable() {
             let id = self.id();
-            if let RoleState::Candidate(Candidate { pre: false, votes }) = &mut self.role {
+            if let RoleState::Candidate(Candidate { pre: false, votes, .. }) = &mut self.role {
                 if votes.insert(id, true).is_none() {
                     self.elapsed = 0;
                 }
@@ -84,7 +104,8 @@ impl Raft {
     /// Handles a vote request in the current term.
     pub(super) fn handle_vote(&mut self, from: NodeId, last: Position, transfer: bool) {
         let granted = self.would_vote(from, self.term(), last, transfer);
-        if granted {
+        // A repeated request must not delay the next election: the candidate may receive no replies.
+        if granted && self.hard_state.vote != Some(from) {
             self.hard_state.vote = Some(from);
             self.restart_election_timer();
             self.has_just_voted = true;

@@ -224,6 +224,7 @@ impl Raft {
                 if self.elapsed >= self.election_timeout_ticks() {
                     self.time_out();
                 }
+                self.repeat_vote_requests();
             }
         }
         self.check(&before);
