@@ -593,6 +593,18 @@ fn handing_over_ends_when_another_leads() {
     assert_ne!(replicas.node(leader).core.status().role, Role::Leader);
 }
 
+/// Symptom: a planned stop left a partition without a leader for an election timeout, because the third node was slow.
+/// Cause: the old leader stopped when the vote request arrived, before its own vote was durable and sent.
+#[test]
+fn handing_over_does_not_end_before_the_election() {
+    let mut replicas = replicas();
+    replicas.elect(0);
+    let done = replicas.node(0).hand_over();
+    replicas.settle_where(|message| !matches!(message.body, Body::VoteResponse { .. }));
+    assert_eq!(replicas.node(0).core.status().role, Role::Follower);
+    assert!(!done.is_set());
+}
+
 /// A leader was removed under load before another replica had its whole log, so the partition had no leader for an
 /// election timeout.
 #[test]

@@ -463,7 +463,8 @@ impl Core {
         self.restart_balance();
         self.pending.lose_leadership(&self.not_leader().into());
         self.watches.lose_leadership(self.applied);
-        if self.raft.role() != Role::Leader {
+        // Until the next leader is elected, it may need the vote of this replica.
+        if self.raft.role() != Role::Leader && self.raft.leader().is_some() {
             self.end_hand_over();
         }
     }
