@@ -98,7 +98,8 @@ fn lost_elections(cluster: &Cluster) -> BTreeSet<(String, String)> {
     for id in cluster.ids() {
         let (mut candidacies, mut terms) = (BTreeMap::new(), BTreeMap::new());
         for line in cluster.log(id).lines() {
-            if line.contains(" listening on ") {
+            // Each process logs this before its first role. Its addresses may come later.
+            if line.contains("this node belongs to a cluster") {
                 candidacies.clear();
             }
             let Some((_, change)) = line.split_once(": role partition=") else {
@@ -128,7 +129,11 @@ fn lost_elections(cluster: &Cluster) -> BTreeSet<(String, String)> {
 /// Followers send messages to each other only in elections. A follower that had not noticed a broken stream to a
 /// restarted node lost its first vote request on it, and the election.
 async fn restarts_cost_no_lost_election(end: impl AsyncFn(&mut Cluster, NodeId)) {
-    let mut cluster = Cluster::start_with(3, 1).await;
+    let mut cluster = Cluster::planned(3, 1);
+    // A sync that takes longer than the timeout also costs an election. The other tests keep the disk busy.
+    cluster.flags.extend(["--election-timeout", "3s"]);
+    cluster.start_all();
+    cluster.ready().await;
     let before = lost_elections(&cluster);
     for id in cluster.ids().into_iter().cycle().take(6) {
         end(&mut cluster, id).await;

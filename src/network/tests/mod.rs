@@ -84,6 +84,13 @@ impl FrameSink for TestSink {
         }
         Box::pin(async { self.frames.send(frame).await.map_err(|_| self.error.clone()) })
     }
+
+    fn ended(&mut self) -> BoxFuture<'_, NetworkError> {
+        Box::pin(async {
+            self.frames.closed().await;
+            self.error.clone()
+        })
+    }
 }
 
 /// A clock that stands still at this number of seconds; each sleep completes immediately.

@@ -100,6 +100,25 @@ async fn a_broken_stream_is_dialled_again() {
     assert!(frame.header.sequence > 2, "it goes on counting");
 }
 
+/// Symptom: a follower lost its first vote request after a restart of the other follower, and so the election.
+#[tokio::test]
+async fn a_stream_that_ends_while_it_is_idle_costs_no_message() {
+    let (first, first_frames) = sink(1, unreachable());
+    let (second, mut second_frames) = sink(1, unreachable());
+    let (peers, _) = start(vec![Ok(first), Ok(second)]);
+    let let_the_sender_run = async || {
+        for _ in 0..10 {
+            tokio::task::yield_now().await;
+        }
+    };
+    let_the_sender_run().await;
+    drop(first_frames);
+    let_the_sender_run().await;
+    peers.send(of(0, vec![message(2, 1)]));
+    let_the_sender_run().await;
+    assert_eq!(rounds(&second_frames.try_recv().unwrap()), [1]);
+}
+
 #[tokio::test]
 async fn a_peer_that_may_be_in_several_places_is_looked_for_in_each_in_turn() {
     let (sink, frames) = sink(1, unreachable());
