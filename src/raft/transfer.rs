@@ -2,7 +2,8 @@
 //!
 //! The leader accepts no more proposals, waits until the next leader has all entries, and then asks it to start an
 //! election. Each of the two steps may take one election timeout, which is [longer](super::election_timeout) while
-//! disks are slow. If a step takes longer, the leader continues as before.
+//! disks are slow. If a step takes longer, the leader continues as before. The next leader skips the pre-vote, and
+//! repeats its vote requests (`candidate.rs`).
 
 use std::sync::Arc;
 

@@ -67,15 +67,19 @@ fn a_queue_is_bounded_in_bytes() {
     );
 }
 
+async fn let_the_sender_run() {
+    for _ in 0..10 {
+        tokio::task::yield_now().await;
+    }
+}
+
 #[tokio::test]
 async fn what_waited_for_an_unreachable_peer_is_dropped() {
     let (sink, mut frames) = sink(1, unreachable());
     let (peers, _) = start(vec![Err(unreachable()), Err(unreachable()), Ok(sink)]);
     peers.send(of(0, vec![message(2, 1)]));
     // Let the sender fail twice: it clears the queue, connects and pauses without waiting for anything else.
-    for _ in 0..10 {
-        tokio::task::yield_now().await;
-    }
+    let_the_sender_run().await;
     peers.send(of(0, vec![message(2, 2)]));
     assert_eq!(rounds(&frames.recv().await.unwrap()), [2]);
 }
@@ -101,16 +105,12 @@ async fn a_broken_stream_is_dialled_again() {
 }
 
 /// Symptom: a follower lost its first vote request after a restart of the other follower, and so the election.
+/// Cause: followers send to each other only in elections, and the sender noticed a broken stream only when it sent.
 #[tokio::test]
 async fn a_stream_that_ends_while_it_is_idle_costs_no_message() {
     let (first, first_frames) = sink(1, unreachable());
     let (second, mut second_frames) = sink(1, unreachable());
     let (peers, _) = start(vec![Ok(first), Ok(second)]);
-    let let_the_sender_run = async || {
-        for _ in 0..10 {
-            tokio::task::yield_now().await;
-        }
-    };
     let_the_sender_run().await;
     drop(first_frames);
     let_the_sender_run().await;
