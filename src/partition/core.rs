@@ -319,6 +319,7 @@ impl Core {
     }
 
     fn begin_hand_over(&mut self, done: Box<dyn FnOnce() + Send>) {
+        self.raft.stop_campaigning();
         let successor = self.raft.transfer_leader();
         self.hand_over = Some(done);
         if successor.is_none() {
@@ -463,7 +464,7 @@ impl Core {
         self.restart_balance();
         self.pending.lose_leadership(&self.not_leader().into());
         self.watches.lose_leadership(self.applied);
-        // Until the next leader is elected, it may need the vote of this replica.
+        // The candidate may need the vote of this replica, so a hand-over ends only when the next leader is known.
         if self.raft.role() != Role::Leader && self.raft.leader().is_some() {
             self.end_hand_over();
         }

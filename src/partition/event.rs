@@ -99,7 +99,8 @@ pub enum Event {
     /// Save the state, and reply when everything that is applied now is saved. Remove that part of the log as soon as
     /// all live replicas have it.
     Checkpoint(Reply),
-    /// The node is about to stop: transfer the leadership, and call this when the next leader is elected.
+    /// The node is about to stop: start no more elections, and transfer the leadership. Call this when the next leader
+    /// is known, or at once if no transfer starts.
     HandOver(Box<dyn FnOnce() + Send>),
     /// The node stops.
     Stop,

@@ -23,8 +23,32 @@ pub struct Candidate {
 }
 
 impl Raft {
+    /// From now on this replica starts no election, because its node is about to stop. It still votes.
+    pub const fn stop_campaigning(&mut self) {
+        self.is_stopping = true;
+    }
+
+    /// Whether this replica could lead if it won an election now.
+    pub(super) fn may_campaign(&self) -> bool {
+        !self.is_stopping && self.disk_keeps_up()
+    }
+
+    /// Handles an election timeout. A replica without a vote keeps waiting. But a replica whose removal is not applied
+    /// yet must start an election: it may be the only remaining one with an up-to-date log, although its own vote does
+    /// not count any more (thesis section 4.2.2).
+    pub(super) fn time_out(&mut self) {
+        let memberships = self.log.memberships();
+        let has_vote = memberships.newest().has_vote(self.id()) || memberships.applied().has_vote(self.id());
+        if has_vote && self.may_campaign() {
+            self.campaign();
+        } else {
+            self.leader = None;
+            self.restart_election_timer();
+        }
+    }
+
     /// Starts a pre-vote after the election timeout without a leader.
-    pub(super) fn campaign(&mut self) {
+    fn campaign(&mut self) {
         if matches!(self.role, RoleState::Candidate(Candidate { pre: false, .. })) {
             // The last election had no winner.
             self.election_timeout.election_failed();
@@ -60,8 +84,9 @@ impl Raft {
         }
     }
 
-    /// In a transfer, asks the voters that have not replied again after each heartbeat interval. No pre-vote has shown
-    /// that its messages arrive: if this node has just started, its peers drop the first ones.
+    /// In a transfer, repeats the vote request once per heartbeat interval to each voter that has not replied. Peers
+    /// drop the messages of a restarted node until they have stored its incarnation (`network/inbound.rs`). Other
+    /// elections need no repetition: their pre-vote has shown that messages arrive.
     pub(super) fn repeat_vote_requests(&mut self) {
         let RoleState::Candidate(Candidate { transfer, votes, .. }) = &self.role else {
             return;
@@ -104,7 +129,8 @@ impl Raft {
     /// Handles a vote request in the current term.
     pub(super) fn handle_vote(&mut self, from: NodeId, last: Position, transfer: bool) {
         let granted = self.would_vote(from, self.term(), last, transfer);
-        // A repeated request must not delay the next election: the candidate may receive no replies.
+        // Only the first request restarts the timer. Otherwise a candidate that receives no replies would delay the
+        // next election.
         if granted && self.hard_state.vote != Some(from) {
             self.hard_state.vote = Some(from);
             self.restart_election_timer();

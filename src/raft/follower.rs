@@ -85,7 +85,7 @@ impl Raft {
     /// Starts an election immediately, because the leader transfers its leadership to this replica.
     pub(super) fn handle_timeout_now(&mut self, from: NodeId) {
         let follows = matches!(self.role, RoleState::Follower(_)) && self.leader == Some(from);
-        if follows && self.membership().has_vote(self.id()) && self.disk_keeps_up() {
+        if follows && self.membership().has_vote(self.id()) && self.may_campaign() {
             self.start_election(true);
         }
     }

@@ -78,6 +78,8 @@ pub struct Raft {
     pub(super) timeout: u32,
     /// Whether it has voted, for a peer or for itself, and waits for the result of that election.
     pub(super) has_just_voted: bool,
+    /// See [`Raft::stop_campaigning`].
+    pub(super) is_stopping: bool,
     pub(super) election_timeout: ElectionTimeout,
     /// Messages that are sent when the hard state is durable.
     held: Vec<Message>,
@@ -131,6 +133,7 @@ impl Raft {
             elapsed: 0,
             timeout: 0,
             has_just_voted: false,
+            is_stopping: false,
             election_timeout,
             held: Vec::new(),
             out: Vec::new(),
@@ -451,20 +454,6 @@ impl Raft {
             vote: Some(self.id()),
         };
         self.held.clear();
-    }
-
-    /// Handles an election timeout. A replica without a vote keeps waiting. But a replica whose removal is not applied
-    /// yet must start an election: it may be the only remaining one with an up-to-date log, although its own vote does
-    /// not count any more (thesis section 4.2.2).
-    fn time_out(&mut self) {
-        let memberships = self.log.memberships();
-        let has_vote = memberships.newest().has_vote(self.id()) || memberships.applied().has_vote(self.id());
-        if has_vote && self.disk_keeps_up() {
-            self.campaign();
-        } else {
-            self.leader = None;
-            self.restart_election_timer();
-        }
     }
 
     /// Whether the recent writes were slow.
