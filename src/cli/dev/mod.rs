@@ -108,10 +108,13 @@ pub async fn run(args: DevArgs, log_format: LogFormat) -> Result<Exit, Failure> 
         Ok(Exit::Yes) if nodes.are_running() => work(&args, &binary, &mut nodes, &mut signals).await,
         early => early,
     };
-    tokio::select! {
-        biased;
-        _ = signals.next() => note("second signal: killing the nodes"),
-        () = nodes.stop(STOP_MAX) => {}
+    // If all nodes stop together, each waits in vain for the next leaders. Temporary data is not worth that time.
+    if matches!(data, DataDir::Kept(_)) {
+        tokio::select! {
+            biased;
+            _ = signals.next() => note("second signal: killing the nodes"),
+            () = nodes.stop(STOP_MAX) => {}
+        }
     }
     nodes.kill().await;
     data.remove();
