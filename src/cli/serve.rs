@@ -25,6 +25,7 @@ use crate::cli::{Global, logging, rivals, seams};
 use crate::clock::{BoxFuture, Clock, SystemClock};
 use crate::config::{ConfigError, NodeConfig};
 use crate::env::{Env, Spawn, TokioSpawn};
+use crate::limits;
 use crate::network::GrpcNetwork;
 use crate::node::{Node, NodeFailure, StartError};
 use crate::service::LockHandle;
@@ -35,6 +36,7 @@ use crate::types::NodeId;
 /// The maximum time for a graceful stop. If it takes longer, the process exits; acknowledged requests are durable in
 /// any case.
 const STOP_MAX: Duration = Duration::from_secs(10);
+const _: () = assert!(limits::HAND_OVER_TIMEOUT_MAX.as_secs() < STOP_MAX.as_secs());
 
 /// Arguments of `kapu serve`.
 #[derive(Debug, clap::Args)]

@@ -110,11 +110,14 @@ mod start;
 mod ticker;
 mod view;
 
+use std::time::Duration;
+
 use tokio::sync::oneshot;
 
 use crate::clock::{BoxFuture, Clock};
 use crate::config::ConfigError;
 use crate::env::NetworkError;
+use crate::limits::{HAND_OVER_TIMEOUT_MAX, HAND_OVER_TIMEOUT_MIN};
 use crate::map::TooOld;
 use crate::partition::Event;
 use crate::raft::Conflict;
@@ -140,9 +143,6 @@ pub use join::{JoinError, OnProgress};
 use mailboxes::Mailboxes;
 pub use recovery::{RecoverError, check_recovery, recover, stored_home};
 pub use restore::{InitialState, restore};
-
-/// How long a stopping node waits until other nodes have taken over its leaderships.
-const HAND_OVER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// A running node. Call [`Node::stop`] or [`Node::close`]: if it is only dropped, its files stay open as long as a
 /// handle exists.
@@ -249,7 +249,9 @@ impl Node {
     /// Transfers the leadership of its partitions if possible, stops, and returns when everything is closed.
     pub async fn stop(self) {
         if !self.handle.0.failure.is_set() {
-            hand_over(&self.handle.0.mailboxes, &*self.handle.0.clock).await;
+            let config = &self.handle.0.config;
+            let timeout = (config.tick * config.election_ticks).clamp(HAND_OVER_TIMEOUT_MIN, HAND_OVER_TIMEOUT_MAX);
+            hand_over(&self.handle.0.mailboxes, &*self.handle.0.clock, timeout).await;
         }
         self.close().await;
     }
@@ -277,7 +279,7 @@ impl Node {
     }
 }
 
-async fn hand_over(mailboxes: &Mailboxes, clock: &dyn Clock) {
+async fn hand_over(mailboxes: &Mailboxes, clock: &dyn Clock, timeout: Duration) {
     let mut waiting = Vec::new();
     for mailbox in mailboxes.all() {
         let (done, handed_over) = oneshot::channel();
@@ -293,6 +295,6 @@ async fn hand_over(mailboxes: &Mailboxes, clock: &dyn Clock) {
     tokio::select! {
         biased;
         () = all => {}
-        () = clock.sleep(HAND_OVER_TIMEOUT) => tracing::warn!("not all partitions have a new leader yet; stopping anyway"),
+        () = clock.sleep(timeout) => tracing::warn!("not all partitions have a new leader yet; stopping anyway"),
     }
 }

@@ -10,6 +10,9 @@ use crate::harness::{Cluster, PARTITIONS};
 use crate::ledger::HELD;
 use crate::requests::{holder, must_lock, name, owner};
 
+/// An election or a hand-over fails if its syncs take longer than the timeout, and the other tests keep the disk busy.
+const FOR_A_BUSY_DISK: [&str; 2] = ["--election-timeout", "3s"];
+
 /// Ends the leader of `lock` with `end`. Checks that the hold is unchanged, and that its lease has lost no more than
 /// the time that has passed.
 async fn survives(cluster: &mut Cluster, lock: &Resource, end: impl AsyncFnOnce(&mut Cluster, NodeId)) {
@@ -57,7 +60,7 @@ fn last_role(log: &str, partition: u32) -> &str {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_asked_to_stop_leads_nothing_when_it_ends() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with_flags(3, &FOR_A_BUSY_DISK).await;
     let leader = cluster.leader_of(&name("any")).await;
     assert!(
         (0..PARTITIONS).any(|partition| last_role(&cluster.log(leader), partition) == "leader"),
@@ -70,6 +73,19 @@ async fn a_leader_that_is_asked_to_stop_leads_nothing_when_it_ends() {
         assert_ne!(last_role(&log, partition), "leader", "partition {partition}: {log}");
     }
     assert!(!log.contains("not all partitions have a new leader"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_stops_with_a_warning_if_no_other_node_takes_over() {
+    let mut cluster = Cluster::start_with_flags(3, &FOR_A_BUSY_DISK).await;
+    let leader = cluster.leader_of(&name("any")).await;
+    for id in cluster.ids().into_iter().filter(|id| *id != leader) {
+        cluster.kill(id);
+    }
+    assert_eq!(cluster.terminate(leader).await, Some(0));
+    let log = cluster.log(leader);
+    assert!(log.contains("not all partitions have a new leader"), "{log}");
+    assert!(!log.contains("the stop took longer"), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -98,7 +114,7 @@ fn lost_elections(cluster: &Cluster) -> BTreeSet<(String, String)> {
     for id in cluster.ids() {
         let (mut candidacies, mut terms) = (BTreeMap::new(), BTreeMap::new());
         for line in cluster.log(id).lines() {
-            // Each process logs this before its first role. Its addresses may come later.
+            // This line marks the start of a process: it comes before the first role.
             if line.contains("this node belongs to a cluster") {
                 candidacies.clear();
             }
@@ -126,12 +142,12 @@ fn lost_elections(cluster: &Cluster) -> BTreeSet<(String, String)> {
     lost.into_keys().collect()
 }
 
-/// Followers send messages to each other only in elections. A follower that had not noticed a broken stream to a
-/// restarted node lost its first vote request on it, and the election.
+/// A single candidate wins its election, also right after a restart. Each known cause of a failure has a small test:
+/// `a_stream_that_ends_while_it_is_idle_costs_no_message`, `handing_over_survives_lost_vote_requests` and
+/// `handing_over_does_not_end_before_the_next_leader_is_known`.
 async fn restarts_cost_no_lost_election(end: impl AsyncFn(&mut Cluster, NodeId)) {
     let mut cluster = Cluster::planned(3, 1);
-    // A sync that takes longer than the timeout also costs an election. The other tests keep the disk busy.
-    cluster.flags.extend(["--election-timeout", "3s"]);
+    cluster.flags.extend(FOR_A_BUSY_DISK);
     cluster.start_all();
     cluster.ready().await;
     let before = lost_elections(&cluster);
