@@ -3,6 +3,8 @@
 
 #[path = "partition/bench_top.rs"]
 mod bench_top;
+#[path = "partition/stop.rs"]
+mod stop;
 
 use std::time::Duration;
 
@@ -580,58 +582,6 @@ fn a_leader_without_the_committed_entries_stops_the_partition() {
     };
     let terms = (conflict.index, conflict.here, conflict.there);
     assert_eq!(terms, (Index(1), Term(1), Term(2)));
-}
-
-#[test]
-fn handing_over_ends_when_another_leads() {
-    let mut replicas = replicas();
-    let leader = 0;
-    replicas.elect(leader);
-    let done = replicas.node(leader).hand_over();
-    replicas.settle();
-    assert!(done.is_set());
-    assert_ne!(replicas.node(leader).core.status().role, Role::Leader);
-}
-
-/// Symptom: a planned stop left a partition without a leader for an election timeout, because the third node was slow.
-/// Cause: the old leader stopped when the vote request arrived, before its own vote was durable and sent.
-#[test]
-fn handing_over_does_not_end_before_the_next_leader_is_known() {
-    let mut replicas = replicas();
-    replicas.elect(0);
-    let done = replicas.node(0).hand_over();
-    replicas.settle_where(|message| !matches!(message.body, Body::VoteResponse { .. }));
-    assert_eq!(replicas.node(0).core.status().role, Role::Follower);
-    assert!(!done.is_set());
-}
-
-/// Symptom: a node led a partition when it ended, so the others had to wait for an election timeout.
-/// Cause: it took part in elections as a candidate while it waited for its hand-overs.
-#[test]
-fn a_replica_that_stops_does_not_campaign() {
-    let mut replicas = replicas();
-    replicas.elect(0);
-    let _done = replicas.node(1).hand_over();
-    replicas.node(0).transfer_leader(NodeId(2));
-    replicas.settle();
-    assert_eq!(replicas.leader(), 0);
-    for _ in 0..100 {
-        replicas.node(1).tick();
-        assert_eq!(replicas.node(1).core.status().role, Role::Follower);
-    }
-}
-
-#[test]
-fn a_replica_that_stops_still_votes_when_its_leader_has_failed() {
-    let mut replicas = replicas();
-    replicas.elect(0);
-    let _done = replicas.node(1).hand_over();
-    for _ in 0..100 {
-        replicas.node(1).tick();
-        replicas.node(2).tick();
-        replicas.settle_without(0);
-    }
-    assert_eq!(replicas.node(2).core.status().role, Role::Leader);
 }
 
 /// A leader was removed under load before another replica had its whole log, so the partition had no leader for an

@@ -319,10 +319,8 @@ impl Core {
     }
 
     fn begin_hand_over(&mut self, done: Box<dyn FnOnce() + Send>) {
-        self.raft.stop_campaigning();
-        let successor = self.raft.transfer_leader();
         self.hand_over = Some(done);
-        if successor.is_none() {
+        if !self.raft.begin_stop() {
             self.end_hand_over();
         }
     }

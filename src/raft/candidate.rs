@@ -23,11 +23,6 @@ pub struct Candidate {
 }
 
 impl Raft {
-    /// From now on this replica starts no election, because its node is about to stop. It still votes.
-    pub const fn stop_campaigning(&mut self) {
-        self.is_stopping = true;
-    }
-
     /// Whether this replica could lead if it won an election now.
     pub(super) fn may_campaign(&self) -> bool {
         !self.is_stopping && self.disk_keeps_up()

@@ -125,6 +125,9 @@ impl Raft {
             return self.become_follower(self.term(), None);
         }
         self.tick_transfer();
+        if self.is_stopping {
+            self.tick_search();
+        }
         if heartbeat {
             self.send_heartbeats();
         }
@@ -280,6 +283,9 @@ impl Raft {
         progress.silent_ticks = 0;
         progress.round = progress.round.max(round);
         self.confirm_reads();
+        if self.is_stopping {
+            self.continue_search(from);
+        }
         let (leader, _) = self.leader_and_log()?;
         leader.progress.get_mut(&from)
     }

@@ -15,7 +15,7 @@
 //!   replicas. A new leader first appends an empty entry, and serves no requests until that is applied
 //!   ([`Raft::may_serve`]).
 //! - **Reads**: [`read`]. Read-index, with a round trip to a majority and without a leader lease.
-//! - **Transfer of leadership**: [`transfer`] (thesis section 3.10).
+//! - **Transfer of leadership**: [`transfer`] (thesis section 3.10). [`stop`] uses it before a node ends.
 //! - **Members** (section 6): [`membership`] defines the quorums during a change of voters, and [`reconfigure`] when a
 //!   change may start.
 //! - **Snapshots** (section 7): [`snapshot`]. A follower that needs compacted entries gets an offer of the state
@@ -52,6 +52,7 @@ pub mod replica;
 mod sizes;
 pub mod sleep;
 pub mod snapshot;
+pub mod stop;
 pub mod transfer;
 
 pub use log::{DurableLog, EntryReader};

@@ -16,7 +16,7 @@ use crate::types::Index;
 #[derive(Debug, Default)]
 pub struct Reads {
     round: u64,
-    /// Whether reads were added since the last round began.
+    /// Whether a new round is needed.
     fresh: bool,
     waiting: VecDeque<Waiting>,
 }
@@ -37,6 +37,12 @@ impl Reads {
     /// The number of the latest round.
     pub const fn round(&self) -> u64 {
         self.round
+    }
+
+    /// Requests a new round, and returns its number. It begins with the next messages.
+    pub const fn request_round(&mut self) -> u64 {
+        self.fresh = true;
+        self.round + 1
     }
 }
 

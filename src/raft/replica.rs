@@ -78,7 +78,7 @@ pub struct Raft {
     pub(super) timeout: u32,
     /// Whether it has voted, for a peer or for itself, and waits for the result of that election.
     pub(super) has_just_voted: bool,
-    /// See [`Raft::stop_campaigning`].
+    /// Whether its node is about to [stop](super::stop).
     pub(super) is_stopping: bool,
     pub(super) election_timeout: ElectionTimeout,
     /// Messages that are sent when the hard state is durable.

@@ -15,9 +15,13 @@ use crate::types::NodeId;
 /// A transfer in progress.
 #[derive(Clone, Copy, Debug)]
 pub struct Transfer {
-    to: NodeId,
-    ticks: u32,
+    pub(super) to: NodeId,
+    pub(super) ticks: u32,
     stays: bool,
+    /// Only in the search of a [stopping](super::stop) leader: replies from this round on are new. Otherwise 0.
+    pub(super) round: u64,
+    /// Only in that search: whether `to` was asked to start an election.
+    pub(super) is_asked: bool,
 }
 
 impl Raft {
@@ -66,13 +70,21 @@ impl Raft {
             .members()
             .get(&to)
             .is_some_and(|member| member.is_voter);
+        let is_stopping = self.is_stopping;
         let Some((leader, _)) = self.leader_and_log().filter(|_| is_voter) else {
             return false;
         };
         if !leader.progress.contains_key(&to) {
             return false;
         }
-        leader.transfer = Some(Transfer { to, ticks: 0, stays });
+        let round = if is_stopping { leader.reads.request_round() } else { 0 };
+        leader.transfer = Some(Transfer {
+            to,
+            ticks: 0,
+            stays,
+            round,
+            is_asked: false,
+        });
         self.continue_transfer(to);
         true
     }
@@ -80,21 +92,25 @@ impl Raft {
     /// Continues the transfer after `from` has acknowledged entries: if it is the next leader and has all entries, it
     /// may start an election.
     pub(super) fn continue_transfer(&mut self, from: NodeId) {
+        let is_stopping = self.is_stopping;
         let Some((leader, log)) = self.leader_and_log() else {
             return;
         };
-        let complete = leader
-            .progress
-            .get(&from)
-            .is_some_and(|progress| progress.matched() == log.last().index);
-        let transfer = leader.transfer.as_mut();
-        if let Some(transfer) = transfer.filter(|transfer| complete && transfer.to == from) {
-            // The next leader now needs a round trip and a sync. If this leader accepted proposals before the vote
-            // request arrives, it would append entries that the next leader does not have, and the election would fail.
-            transfer.ticks = 0;
-            let stays = transfer.stays;
-            self.send(from, Body::TimeoutNow { stays });
+        let (Some(transfer), Some(progress)) = (&mut leader.transfer, leader.progress.get(&from)) else {
+            return;
+        };
+        let is_ready = progress.matched() == log.last().index && progress.round >= transfer.round;
+        if transfer.to != from || !is_ready || transfer.is_asked {
+            return;
         }
+        // The next leader now needs a round trip and a sync. If this leader accepted proposals before the vote
+        // request arrives, it would append entries that the next leader does not have, and the election would fail.
+        transfer.ticks = 0;
+        if is_stopping {
+            (transfer.round, transfer.is_asked) = (leader.reads.request_round(), true);
+        }
+        let stays = transfer.stays;
+        self.send(from, Body::TimeoutNow { stays });
     }
 
     /// Handles a tick during a transfer: cancels it if a step takes longer than an election timeout.

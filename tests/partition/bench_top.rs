@@ -19,6 +19,8 @@ use kapu::raft::{
 use kapu::storage::StateMark;
 use kapu::types::{Index, LogTime, NodeId, PartitionId, Term};
 
+pub const HEARTBEAT_TICKS: u32 = 2;
+
 /// So small that a follower needs a snapshot after a short absence.
 const KEEPING: Keeping = Keeping {
     save_rows: 8 * 1024,
@@ -264,7 +266,7 @@ impl Bench {
     fn boot(id: NodeId, voters: Vec<NodeId>, disk: Disk, now: Duration) -> Self {
         let config = Config {
             id,
-            heartbeat_ticks: 2,
+            heartbeat_ticks: HEARTBEAT_TICKS,
             election_ticks: 10,
             terms_skipped_max: 9,
         };

@@ -40,6 +40,7 @@ const READY_POLL: Duration = Duration::from_millis(50);
 const ASK_MAX: Duration = Duration::from_secs(1);
 /// How long the nodes, and the command, may take to stop before they are killed.
 const STOP_MAX: Duration = Duration::from_secs(5);
+const _: () = assert!(limits::HAND_OVER_TIMEOUT_MAX.as_secs() < STOP_MAX.as_secs());
 /// The maximum number of starts, if another process has taken a port.
 const STARTS_MAX: u32 = 5;
 

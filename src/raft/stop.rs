@@ -1,0 +1,66 @@
+//! A replica whose node is about to stop.
+//!
+//! It still votes, but starts no election. If it leads, it searches for the next leader until the node ends.
+//!
+//! Nodes are often stopped soon after each other, so the best voter may have just ended, have just started, or be
+//! stopping too. The search is a [transfer](super::transfer) with two more rules. Both use the rounds of
+//! [reads](super::read) to recognize a new reply.
+//! 1. A voter is asked only after a new reply. If it is not ready within a heartbeat interval, the next one is tried.
+//! 2. A voter that was asked, and then replies in the same term, has declined. The next one is tried. But one that is
+//!    silent may be writing its vote, and a second candidate would disturb it.
+
+use crate::raft::ready::Role;
+use crate::raft::replica::Raft;
+use crate::types::NodeId;
+
+impl Raft {
+    /// Announces that the node is about to stop. Returns whether the node should wait until another leader is known,
+    /// because the election may need this replica.
+    pub fn begin_stop(&mut self) -> bool {
+        let before = self.state_before();
+        self.is_stopping = true;
+        let should_wait = match self.role() {
+            Role::Leader => self.transfer_leader().is_some(),
+            // The last leader may have stepped down already. So it is faster to win, and then to transfer.
+            Role::Candidate => !self.other_voters().is_empty(),
+            Role::PreCandidate => {
+                self.become_follower(self.term(), None);
+                false
+            }
+            Role::Follower => self.has_just_voted,
+        };
+        self.check(&before);
+        should_wait
+    }
+
+    /// Continues the search after a reply of `from`. Starts it if this replica was elected after the stop began, or if
+    /// the last transfer was cancelled.
+    pub(super) fn continue_search(&mut self, from: NodeId) {
+        if self.is_handing_over() {
+            self.continue_transfer(from);
+        } else {
+            self.transfer_leader();
+        }
+    }
+
+    /// Handles a tick during the search: tries the next voter if this one has declined or is late.
+    pub(super) fn tick_search(&mut self) {
+        let (voters, heartbeat_ticks) = (self.other_voters(), self.config.heartbeat_ticks);
+        let Some((leader, _)) = self.leader_and_log() else {
+            return;
+        };
+        let Some(transfer) = &mut leader.transfer else {
+            return;
+        };
+        let gives_up = if transfer.is_asked {
+            (leader.progress.get(&transfer.to)).is_none_or(|progress| progress.round >= transfer.round)
+        } else {
+            transfer.ticks >= heartbeat_ticks
+        };
+        let next = voters.iter().find(|voter| **voter > transfer.to).or(voters.first());
+        if gives_up && let Some(&next) = next {
+            (transfer.to, transfer.ticks, transfer.is_asked) = (next, 0, false);
+            self.continue_transfer(next);
+        }
+    }
+}
