@@ -8,7 +8,7 @@ mod stop;
 
 use std::time::Duration;
 
-use bench_top::{Answer, Bench, replicas};
+use bench_top::{Answer, Bench, HEARTBEAT_TICKS, replicas};
 use bytes::Bytes;
 use kapu::error::{LeaderHint, NotLeader, PartitionError};
 use kapu::limits;
@@ -664,6 +664,27 @@ fn leader_that_was_just_elected_leads_for_a_while() {
     assert_eq!(replicas.leader(), 2);
     replicas.pass(1);
     assert_eq!(replicas.leader(), 0);
+}
+
+/// Symptom: `kapu partition transfer --to` a dead node reported success. The partition then refused writes for an
+/// election timeout, and kept its leader.
+#[test]
+fn transfer_to_a_silent_voter_is_refused_until_it_replies() {
+    let mut replicas = replicas();
+    replicas.elect(0);
+    for _ in 0..21 {
+        replicas.node(0).tick();
+        replicas.settle_without(2);
+    }
+    let refusal = replicas.node(0).try_transfer_leader(NodeId(3)).unwrap_err();
+    assert!(
+        refusal.to_string().contains("node 3 does not reply") && refusal.is_passing(),
+        "{refusal}"
+    );
+    replicas.pass(HEARTBEAT_TICKS);
+    replicas.node(0).transfer_leader(NodeId(3));
+    replicas.settle();
+    assert_eq!(replicas.leader(), 2);
 }
 
 /// A requested handover was reverted a second later, because the new leader was not the preferred one.

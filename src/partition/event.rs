@@ -124,6 +124,9 @@ pub enum AdminRefusal {
     /// The chosen leader has no vote in this partition.
     #[error("node {0} is not a voter of this partition; `kapu partition list` shows its voters")]
     NoVoter(NodeId),
+    /// The chosen leader is not live.
+    #[error("node {0} does not reply to the leader of this partition; start it, or choose another voter")]
+    NotLive(NodeId),
     /// Too many requests are waiting.
     #[error(transparent)]
     Overloaded(Overloaded),
@@ -136,6 +139,7 @@ impl AdminRefusal {
         matches!(
             self,
             Self::NotLeader(_)
+                | Self::NotLive(_)
                 | Self::Overloaded(_)
                 | Self::Change(
                     ReconfigureError::UnderWay

@@ -406,9 +406,15 @@ impl Bench {
 
     /// Requests another leader. This replica must lead.
     pub fn transfer_leader(&mut self, to: NodeId) {
-        let reply = Box::new(move |answer| assert_eq!(answer, Ok(to)));
+        assert_eq!(self.try_transfer_leader(to), Ok(to));
+    }
+
+    pub fn try_transfer_leader(&mut self, to: NodeId) -> Result<NodeId, AdminRefusal> {
+        let (tell, told) = std::sync::mpsc::channel();
+        let reply = Box::new(move |answer| tell.send(answer).unwrap());
         self.core.handle(Event::TransferLeader { to: Some(to), reply });
         self.flush();
+        told.try_recv().unwrap()
     }
 
     /// Checks whether a replica could be removed. Returns the receiver of the result.
