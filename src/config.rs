@@ -230,6 +230,12 @@ impl NodeConfig {
         }
     }
 
+    /// The election timeout, before slow disks extend it.
+    #[must_use]
+    pub fn election_timeout(&self) -> Duration {
+        self.tick * self.election_ticks
+    }
+
     /// Validates the settings, and returns them unchanged.
     ///
     /// # Errors
@@ -242,7 +248,7 @@ impl NodeConfig {
         if !(1..=limits::PARTITIONS_MAX).contains(&self.partitions) {
             return Err(ConfigError::Partitions(self.partitions));
         }
-        let timeout = self.tick * self.election_ticks;
+        let timeout = self.election_timeout();
         let allowed = limits::ELECTION_TIMEOUT_MS_MIN..=limits::ELECTION_TIMEOUT_MS_MAX;
         if !allowed.contains(&millis(timeout)) {
             return Err(ConfigError::ElectionTimeout(timeout));

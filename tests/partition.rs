@@ -659,6 +659,7 @@ fn leader_that_was_just_elected_leads_for_a_while() {
     replicas.node(0).hand_over();
     replicas.settle();
     assert_eq!(replicas.leader(), 2);
+    // A replica that stops would never lead again.
     replicas.restart(0);
     replicas.pass(limits::BALANCE_TICKS - 1);
     assert_eq!(replicas.leader(), 2);

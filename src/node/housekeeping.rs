@@ -36,10 +36,7 @@ pub fn run(node: NodeHandle, mut stop: watch::Receiver<bool>) -> BoxFuture<'stat
 
 async fn keep(node: &NodeHandle) {
     let config = &node.0.config;
-    let (own, patience) = (
-        config.node_id,
-        config.tick * config.election_ticks * TIMEOUTS_BEFORE_MOVES,
-    );
+    let (own, patience) = (config.node_id, config.election_timeout() * TIMEOUTS_BEFORE_MOVES);
     let system = node.0.partitions.last().expect("every node has the system partition");
     let mut leader = system.leader.clone();
     while leader.wait_for(|leader| *leader == Some(own)).await.is_ok() {

@@ -249,8 +249,8 @@ impl Node {
     /// Transfers the leadership of its partitions if possible, stops, and returns when everything is closed.
     pub async fn stop(self) {
         if !self.handle.0.failure.is_set() {
-            let config = &self.handle.0.config;
-            let timeout = (config.tick * config.election_ticks).clamp(HAND_OVER_TIMEOUT_MIN, HAND_OVER_TIMEOUT_MAX);
+            let election_timeout = self.handle.0.config.election_timeout();
+            let timeout = election_timeout.clamp(HAND_OVER_TIMEOUT_MIN, HAND_OVER_TIMEOUT_MAX);
             hand_over(&self.handle.0.mailboxes, &*self.handle.0.clock, timeout).await;
         }
         self.close().await;
@@ -283,7 +283,7 @@ async fn hand_over(mailboxes: &Mailboxes, clock: &dyn Clock, timeout: Duration) 
     let mut waiting = Vec::new();
     for mailbox in mailboxes.all() {
         let (done, handed_over) = oneshot::channel();
-        mailbox.push(Event::HandOver(Box::new(move || done.send(()).unwrap_or_default())));
+        mailbox.push(Event::BeginStop(Box::new(move || done.send(()).unwrap_or_default())));
         waiting.push(handed_over);
     }
     let all = async {

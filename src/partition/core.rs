@@ -288,7 +288,7 @@ impl Core {
             Event::CheckRemoval { node, reply } => self.check_removal(node, reply),
             Event::TransferLeader { to, reply } => self.transfer_leader(to, reply),
             Event::Checkpoint(reply) => self.begin_checkpoint(reply),
-            Event::HandOver(done) => self.begin_hand_over(done),
+            Event::BeginStop(done) => self.begin_hand_over(done),
             Event::Stop | Event::Wake { checks_peers: false } => {}
         }
     }

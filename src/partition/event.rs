@@ -101,7 +101,7 @@ pub enum Event {
     Checkpoint(Reply),
     /// The node is about to stop: start no more elections, and transfer the leadership. Call this when the next leader
     /// is known, or at once if no election needs this replica.
-    HandOver(Box<dyn FnOnce() + Send>),
+    BeginStop(Box<dyn FnOnce() + Send>),
     /// The node stops.
     Stop,
 }

@@ -23,7 +23,7 @@ pub struct Candidate {
 }
 
 impl Raft {
-    /// Whether this replica could lead if it won an election now.
+    /// Whether it may start an election: its node is not stopping, and its disk keeps up.
     pub(super) fn may_campaign(&self) -> bool {
         !self.is_stopping && self.disk_keeps_up()
     }

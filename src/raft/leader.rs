@@ -126,7 +126,7 @@ impl Raft {
         }
         self.tick_transfer();
         if self.is_stopping {
-            self.tick_search();
+            self.tick_successor_search();
         }
         if heartbeat {
             self.send_heartbeats();
@@ -275,7 +275,8 @@ impl Raft {
         }
     }
 
-    /// Records a reply in this term, which proves that the sender still follows this leader.
+    /// Records a reply in this term, which proves that the sender still follows this leader. Confirms reads, and
+    /// continues the search of a stopping leader.
     pub(super) fn record_reply(&mut self, from: NodeId, round: u64) -> Option<&mut Progress> {
         let (leader, _) = self.leader_and_log()?;
         let progress = leader.progress.get_mut(&from)?;
@@ -284,7 +285,7 @@ impl Raft {
         progress.round = progress.round.max(round);
         self.confirm_reads();
         if self.is_stopping {
-            self.continue_search(from);
+            self.continue_successor_search(from);
         }
         let (leader, _) = self.leader_and_log()?;
         leader.progress.get_mut(&from)

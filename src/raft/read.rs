@@ -16,8 +16,7 @@ use crate::types::Index;
 #[derive(Debug, Default)]
 pub struct Reads {
     round: u64,
-    /// Whether a new round is needed.
-    fresh: bool,
+    needs_round: bool,
     waiting: VecDeque<Waiting>,
 }
 
@@ -41,7 +40,7 @@ impl Reads {
 
     /// Requests a new round, and returns its number. It begins with the next messages.
     pub const fn request_round(&mut self) -> u64 {
-        self.fresh = true;
+        self.needs_round = true;
         self.round + 1
     }
 }
@@ -54,23 +53,17 @@ impl Raft {
     pub fn read_index(&mut self, context: u64) -> Result<(), ProposeError> {
         let (leader, log) = self.leader_and_log().ok_or(ProposeError::NotLeader)?;
         let index = log.commit().max(leader.opening);
-        let reads = &mut leader.reads;
-        reads.fresh = true;
-        reads.waiting.push_back(Waiting {
-            context,
-            round: reads.round + 1,
-            index,
-        });
+        let round = leader.reads.request_round();
+        leader.reads.waiting.push_back(Waiting { context, round, index });
         Ok(())
     }
 
-    /// Starts a round for the reads that were added since the last one. Returns whether a round was started and must be
-    /// sent to the followers.
+    /// Starts a round if one was requested. Returns whether it was started and must be sent to the followers.
     pub(super) fn begin_read_round(&mut self) -> bool {
         let Some((leader, _)) = self.leader_and_log() else {
             return false;
         };
-        if !std::mem::take(&mut leader.reads.fresh) {
+        if !std::mem::take(&mut leader.reads.needs_round) {
             return false;
         }
         leader.reads.round += 1;

@@ -110,7 +110,7 @@ impl Raft {
     /// its own disk does not store the entry, it steps down.
     pub fn probe_disks(&mut self) {
         let before = self.state_before();
-        if !self.is_handing_over() {
+        if !self.is_transferring() {
             self.renew_proof();
         }
         self.check(&before);

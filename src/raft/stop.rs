@@ -6,12 +6,22 @@
 //! stopping too. The search is a [transfer](super::transfer) with two more rules. Both use the rounds of
 //! [reads](super::read) to recognize a new reply.
 //! 1. A voter is asked only after a new reply. If it is not ready within a heartbeat interval, the next one is tried.
-//! 2. A voter that was asked, and then replies in the same term, has declined. The next one is tried. But one that is
-//!    silent may be writing its vote, and a second candidate would disturb it.
+//! 2. A voter that was asked, and then replies in the same term, has declined. The next one is tried. While it is
+//!    silent, no other is asked, for up to an election timeout: it may be writing its vote, and two candidates can both
+//!    lose.
 
 use crate::raft::ready::Role;
 use crate::raft::replica::Raft;
 use crate::types::NodeId;
+
+/// The step of the search. Its round began with the search, or when a voter was last asked.
+#[derive(Clone, Copy, Debug)]
+pub enum SuccessorSearch {
+    /// The voter is asked when it has all entries and has replied in this round.
+    Probing(u64),
+    /// The voter was asked. If it replies in this round, it has declined.
+    Asked(u64),
+}
 
 impl Raft {
     /// Announces that the node is about to stop. Returns whether the node should wait until another leader is known,
@@ -21,7 +31,8 @@ impl Raft {
         self.is_stopping = true;
         let should_wait = match self.role() {
             Role::Leader => self.transfer_leader().is_some(),
-            // The last leader may have stepped down already. So it is faster to win, and then to transfer.
+            // The old leader may have stepped down already. Giving up would leave the partition without a leader for an
+            // election timeout, so win first and then transfer.
             Role::Candidate => !self.other_voters().is_empty(),
             Role::PreCandidate => {
                 self.become_follower(self.term(), None);
@@ -35,8 +46,8 @@ impl Raft {
 
     /// Continues the search after a reply of `from`. Starts it if this replica was elected after the stop began, or if
     /// the last transfer was cancelled.
-    pub(super) fn continue_search(&mut self, from: NodeId) {
-        if self.is_handing_over() {
+    pub(super) fn continue_successor_search(&mut self, from: NodeId) {
+        if self.is_transferring() {
             self.continue_transfer(from);
         } else {
             self.transfer_leader();
@@ -44,7 +55,7 @@ impl Raft {
     }
 
     /// Handles a tick during the search: tries the next voter if this one has declined or is late.
-    pub(super) fn tick_search(&mut self) {
+    pub(super) fn tick_successor_search(&mut self) {
         let (voters, heartbeat_ticks) = (self.other_voters(), self.config.heartbeat_ticks);
         let Some((leader, _)) = self.leader_and_log() else {
             return;
@@ -52,14 +63,20 @@ impl Raft {
         let Some(transfer) = &mut leader.transfer else {
             return;
         };
-        let gives_up = if transfer.is_asked {
-            (leader.progress.get(&transfer.to)).is_none_or(|progress| progress.round >= transfer.round)
-        } else {
-            transfer.ticks >= heartbeat_ticks
+        let has_replied = |round| {
+            leader
+                .progress
+                .get(&transfer.to)
+                .is_none_or(|progress| progress.round >= round)
         };
-        let next = voters.iter().find(|voter| **voter > transfer.to).or(voters.first());
-        if gives_up && let Some(&next) = next {
-            (transfer.to, transfer.ticks, transfer.is_asked) = (next, 0, false);
+        let round = match transfer.search {
+            Some(SuccessorSearch::Probing(round)) if transfer.ticks >= heartbeat_ticks => round,
+            Some(SuccessorSearch::Asked(round)) if has_replied(round) => round,
+            _ => return,
+        };
+        // The round stays, so that a voter needs no second round trip, which may take longer than a heartbeat interval.
+        if let Some(&next) = voters.iter().find(|voter| **voter > transfer.to).or(voters.first()) {
+            (transfer.to, transfer.ticks, transfer.search) = (next, 0, Some(SuccessorSearch::Probing(round)));
             self.continue_transfer(next);
         }
     }

@@ -2,14 +2,15 @@
 //!
 //! The leader accepts no more proposals, waits until the next leader has all entries, and then asks it to start an
 //! election. Each of the two steps may take one election timeout, which is [longer](super::election_timeout) while
-//! disks are slow. If a step takes longer, the leader continues as before. The next leader skips the pre-vote, and
-//! repeats its vote requests (`candidate.rs`).
+//! disks are slow. If a step takes longer, the leader continues as before, unless its node is [stopping](super::stop).
+//! The next leader skips the pre-vote, and repeats its vote requests (`candidate.rs`).
 
 use std::sync::Arc;
 
 use crate::raft::message::Body;
 use crate::raft::progress::Progress;
 use crate::raft::replica::{Raft, RoleState};
+use crate::raft::stop::SuccessorSearch;
 use crate::types::NodeId;
 
 /// A transfer in progress.
@@ -18,10 +19,8 @@ pub struct Transfer {
     pub(super) to: NodeId,
     pub(super) ticks: u32,
     stays: bool,
-    /// Only in the search of a [stopping](super::stop) leader: replies from this round on are new. Otherwise 0.
-    pub(super) round: u64,
-    /// Only in that search: whether `to` was asked to start an election.
-    pub(super) is_asked: bool,
+    /// Set if the node is stopping.
+    pub(super) search: Option<SuccessorSearch>,
 }
 
 impl Raft {
@@ -46,7 +45,7 @@ impl Raft {
 
     /// Whether a transfer is in progress.
     #[must_use]
-    pub fn is_handing_over(&self) -> bool {
+    pub fn is_transferring(&self) -> bool {
         matches!(&self.role, RoleState::Leader(leader) if leader.transfer.is_some())
     }
 
@@ -77,13 +76,12 @@ impl Raft {
         if !leader.progress.contains_key(&to) {
             return false;
         }
-        let round = if is_stopping { leader.reads.request_round() } else { 0 };
+        let search = is_stopping.then(|| SuccessorSearch::Probing(leader.reads.request_round()));
         leader.transfer = Some(Transfer {
             to,
             ticks: 0,
             stays,
-            round,
-            is_asked: false,
+            search,
         });
         self.continue_transfer(to);
         true
@@ -92,23 +90,25 @@ impl Raft {
     /// Continues the transfer after `from` has acknowledged entries: if it is the next leader and has all entries, it
     /// may start an election.
     pub(super) fn continue_transfer(&mut self, from: NodeId) {
-        let is_stopping = self.is_stopping;
         let Some((leader, log)) = self.leader_and_log() else {
             return;
         };
         let (Some(transfer), Some(progress)) = (&mut leader.transfer, leader.progress.get(&from)) else {
             return;
         };
-        let is_ready = progress.matched() == log.last().index && progress.round >= transfer.round;
-        if transfer.to != from || !is_ready || transfer.is_asked {
+        if transfer.to != from || progress.matched() != log.last().index {
             return;
+        }
+        match transfer.search {
+            None => {}
+            Some(SuccessorSearch::Probing(round)) if progress.round >= round => {
+                transfer.search = Some(SuccessorSearch::Asked(leader.reads.request_round()));
+            }
+            Some(_) => return,
         }
         // The next leader now needs a round trip and a sync. If this leader accepted proposals before the vote
         // request arrives, it would append entries that the next leader does not have, and the election would fail.
         transfer.ticks = 0;
-        if is_stopping {
-            (transfer.round, transfer.is_asked) = (leader.reads.request_round(), true);
-        }
         let stays = transfer.stays;
         self.send(from, Body::TimeoutNow { stays });
     }

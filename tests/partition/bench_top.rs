@@ -399,7 +399,7 @@ impl Bench {
         let flag = Flag::default();
         let cell = Arc::clone(&flag.0);
         self.core
-            .handle(Event::HandOver(Box::new(move || *cell.lock().unwrap() = true)));
+            .handle(Event::BeginStop(Box::new(move || *cell.lock().unwrap() = true)));
         self.flush();
         flag
     }

@@ -1,8 +1,8 @@
 //! `kapu dev`: starts a cluster of real processes on this machine, and stops it when a command ends or at Ctrl-C.
 //!
-//! The nodes are normal `kapu serve` processes. No process stays behind: `kapu dev` stops the nodes at its end, and if
-//! it is killed, the nodes stop because their stdin ends. A temporary data directory is removed, except if `kapu dev`
-//! is killed.
+//! The nodes are normal `kapu serve` processes. No process stays behind: `kapu dev` stops or kills the nodes at its
+//! end, and if it is killed, the nodes stop because their stdin ends. A temporary data directory is removed, except if
+//! `kapu dev` is killed.
 
 pub mod data;
 pub mod nodes;
@@ -109,7 +109,7 @@ pub async fn run(args: DevArgs, log_format: LogFormat) -> Result<Exit, Failure> 
         Ok(Exit::Yes) if nodes.are_running() => work(&args, &binary, &mut nodes, &mut signals).await,
         early => early,
     };
-    // If all nodes stop together, each waits in vain for the next leaders. Temporary data is not worth that time.
+    // If all nodes stop together, each waits in vain for a next leader. So do that only if their data is kept.
     if matches!(data, DataDir::Kept(_)) {
         tokio::select! {
             biased;

@@ -74,7 +74,7 @@ impl Core {
             self.following.pause = limits::FOLLOW_MAP_TICKS;
             self.request_to_vacate();
         }
-        let is_busy = self.raft.is_handing_over() || self.raft.change_is_under_way();
+        let is_busy = self.raft.is_transferring() || self.raft.change_is_under_way();
         if !self.raft.may_serve() || is_busy || self.following.agreed == self.compared() {
             return;
         }

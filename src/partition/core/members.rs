@@ -53,7 +53,7 @@ impl Core {
     /// Starts a transfer of leadership to a voter that is up to date, if there is one and no transfer or change of
     /// members is in progress. Returns whether a transfer was started.
     pub(super) fn begin_retirement(&mut self, staying: &[NodeId]) -> bool {
-        let may_begin = self.raft.may_serve() && !self.raft.is_handing_over() && !self.raft.change_is_under_way();
+        let may_begin = self.raft.may_serve() && !self.raft.is_transferring() && !self.raft.change_is_under_way();
         let is_voter = |node| staying.contains(&node) && self.raft.membership().standing(node) == Some(Standing::Voter);
         let followers = self.raft.follower_statuses().into_iter();
         let ready = followers.filter(|follower| may_begin && is_voter(follower.node) && self.is_close(follower));
