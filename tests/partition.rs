@@ -677,7 +677,7 @@ fn transfer_to_a_silent_voter_is_refused_until_it_replies() {
         replicas.node(0).tick();
         replicas.settle_without(2);
     }
-    let refusal = replicas.node(0).try_transfer_leader(NodeId(3)).unwrap_err();
+    let refusal = replicas.node(0).try_transfer_leader(Some(NodeId(3))).unwrap_err();
     assert!(
         refusal.to_string().contains("node 3 does not reply") && refusal.is_passing(),
         "{refusal}"
@@ -686,6 +686,19 @@ fn transfer_to_a_silent_voter_is_refused_until_it_replies() {
     replicas.node(0).transfer_leader(NodeId(3));
     replicas.settle();
     assert_eq!(replicas.leader(), 2);
+}
+
+/// After each check of the quorum, no voter counts as active until its next reply.
+#[test]
+fn transfer_never_chooses_a_silent_voter() {
+    let mut replicas = replicas();
+    replicas.elect(0);
+    for _ in 0..21 {
+        replicas.node(0).tick();
+        replicas.settle_without(2);
+    }
+    (0..10).for_each(|_| replicas.node(0).tick());
+    assert_eq!(replicas.node(0).try_transfer_leader(None), Ok(NodeId(2)));
 }
 
 /// A requested handover was reverted a second later, because the new leader was not the preferred one.

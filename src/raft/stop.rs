@@ -5,11 +5,15 @@
 //! Nodes are often stopped soon after each other, so the best voter may have just ended, have just started, or be
 //! stopping too. The search is a [transfer](super::transfer) with two more rules. Both use the rounds of
 //! [reads](super::read) to recognize a new reply.
-//! 1. A voter is asked only after a new reply. If it is not ready within a heartbeat interval, the next one is tried.
-//! 2. A voter that was asked, and then replies in the same term, has declined. The next one is tried. While it is
+//! 1. A voter is asked only after a new reply. If it is not ready within a heartbeat interval, the next one that is
+//!    ready is asked.
+//! 2. A voter that was asked, and then replies in the same term, has declined, and the next one is asked. While it is
 //!    silent, no other is asked, for up to an election timeout: it may be writing its vote, and two candidates can both
 //!    lose.
 
+use std::sync::Arc;
+
+use crate::raft::progress::Progress;
 use crate::raft::ready::Role;
 use crate::raft::replica::Raft;
 use crate::types::NodeId;
@@ -30,7 +34,10 @@ impl Raft {
         let before = self.state_before();
         self.is_stopping = true;
         let should_wait = match self.role() {
-            Role::Leader => self.transfer_leader().is_some(),
+            Role::Leader => {
+                self.transfer_leader();
+                !self.other_voters().is_empty()
+            }
             // The old leader may have stepped down already. Giving up would leave the partition without a leader for an
             // election timeout, so win first and then transfer.
             Role::Candidate => !self.other_voters().is_empty(),
@@ -44,8 +51,8 @@ impl Raft {
         should_wait
     }
 
-    /// Continues the search after a reply of `from`. Starts it if this replica was elected after the stop began, or if
-    /// the last transfer was cancelled.
+    /// Continues the search after a reply of `from`. Starts it if no voter had replied to this leader when the stop
+    /// began, or if the last transfer was cancelled.
     pub(super) fn continue_successor_search(&mut self, from: NodeId) {
         if self.is_transferring() {
             self.continue_transfer(from);
@@ -54,10 +61,10 @@ impl Raft {
         }
     }
 
-    /// Handles a tick during the search: tries the next voter if this one has declined or is late.
+    /// Handles a tick during the search: asks the next voter if this one has declined or is late.
     pub(super) fn tick_successor_search(&mut self) {
-        let (voters, heartbeat_ticks) = (self.other_voters(), self.config.heartbeat_ticks);
-        let Some((leader, _)) = self.leader_and_log() else {
+        let (membership, heartbeat_ticks) = (Arc::clone(self.membership()), self.config.heartbeat_ticks);
+        let Some((leader, log)) = self.leader_and_log() else {
             return;
         };
         let Some(transfer) = &mut leader.transfer else {
@@ -74,9 +81,18 @@ impl Raft {
             Some(SuccessorSearch::Asked(round)) if has_replied(round) => round,
             _ => return,
         };
-        // The round stays, so that a voter needs no second round trip, which may take longer than a heartbeat interval.
-        if let Some(&next) = voters.iter().find(|voter| **voter > transfer.to).or(voters.first()) {
-            (transfer.to, transfer.ticks, transfer.search) = (next, 0, Some(SuccessorSearch::Probing(round)));
+        let rank = |node: NodeId| {
+            let voter = membership.members().get(&node).filter(|member| member.is_voter)?;
+            Some((voter.priority, node))
+        };
+        let is_ready = |progress: &Progress| progress.round >= round && progress.matched() == log.last().index;
+        let others = leader.progress.iter().filter(|(node, _)| **node != transfer.to);
+        let ready = others
+            .filter(|(_, progress)| is_ready(progress))
+            .filter_map(|(node, _)| rank(*node));
+        // From the highest rank to the lowest, and then again from the highest.
+        if let Some((_, next)) = ready.max_by_key(|next| (Some(*next) < rank(transfer.to), *next)) {
+            (transfer.to, transfer.stays, transfer.search) = (next, false, Some(SuccessorSearch::Probing(round)));
             self.continue_transfer(next);
         }
     }

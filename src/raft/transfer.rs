@@ -18,20 +18,21 @@ use crate::types::NodeId;
 pub struct Transfer {
     pub(super) to: NodeId,
     pub(super) ticks: u32,
-    stays: bool,
+    pub(super) stays: bool,
     /// Set if the node is stopping.
     pub(super) search: Option<SuccessorSearch>,
 }
 
 impl Raft {
     /// Starts a transfer to the best voter, by priority and then by progress. Returns that voter, or `None` if this
-    /// replica is not the leader or no other voter has replied.
+    /// replica is not the leader or no other voter is live and has replied.
     pub fn transfer_leader(&mut self) -> Option<NodeId> {
         let to = self.best_successor()?;
         self.begin_transfer(to, false).then_some(to)
     }
 
-    /// Starts a transfer to `to`. Returns false if this replica is not the leader, or if `to` is not another voter.
+    /// Starts a transfer to `to`. Returns false if this replica is not the leader, if `to` is not another voter, or if
+    /// the node is stopping and a transfer is in progress.
     pub fn transfer_leader_to(&mut self, to: NodeId) -> bool {
         self.begin_transfer(to, false)
     }
@@ -50,17 +51,22 @@ impl Raft {
     }
 
     fn best_successor(&mut self) -> Option<NodeId> {
-        let membership = Arc::clone(self.membership());
+        let (membership, followers) = (Arc::clone(self.membership()), self.follower_statuses());
+        let is_live = |node| {
+            followers
+                .iter()
+                .any(|follower| follower.node == node && follower.is_live)
+        };
         let (leader, _) = self.leader_and_log()?;
         let members = membership.members();
-        let of_voter = |(node, progress)| {
-            let member = members.get(node).filter(|member| member.is_voter)?;
-            Some((node, progress, member.priority))
+        let of_voter = |(node, progress): (&NodeId, _)| {
+            let member = members.get(node).filter(|member| member.is_voter && is_live(*node))?;
+            Some((*node, progress, member.priority))
         };
         let voters = leader.progress.iter().filter_map(of_voter);
         let alive = voters.filter(|(_, progress, _): &(_, &Progress, _)| progress.active || progress.matched().0 > 0);
         let (to, ..) = alive.max_by_key(|(_, progress, priority)| (progress.active, *priority, progress.matched()))?;
-        Some(*to)
+        Some(to)
     }
 
     fn begin_transfer(&mut self, to: NodeId, stays: bool) -> bool {
@@ -73,7 +79,7 @@ impl Raft {
         let Some((leader, _)) = self.leader_and_log().filter(|_| is_voter) else {
             return false;
         };
-        if !leader.progress.contains_key(&to) {
+        if !leader.progress.contains_key(&to) || is_stopping && leader.transfer.is_some() {
             return false;
         }
         let search = is_stopping.then(|| SuccessorSearch::Probing(leader.reads.request_round()));

@@ -406,13 +406,13 @@ impl Bench {
 
     /// Requests another leader. This replica must lead.
     pub fn transfer_leader(&mut self, to: NodeId) {
-        assert_eq!(self.try_transfer_leader(to), Ok(to));
+        assert_eq!(self.try_transfer_leader(Some(to)), Ok(to));
     }
 
-    pub fn try_transfer_leader(&mut self, to: NodeId) -> Result<NodeId, AdminRefusal> {
+    pub fn try_transfer_leader(&mut self, to: Option<NodeId>) -> Result<NodeId, AdminRefusal> {
         let (tell, told) = std::sync::mpsc::channel();
         let reply = Box::new(move |answer| tell.send(answer).unwrap());
-        self.core.handle(Event::TransferLeader { to: Some(to), reply });
+        self.core.handle(Event::TransferLeader { to, reply });
         self.flush();
         told.try_recv().unwrap()
     }

@@ -152,3 +152,55 @@ fn a_follower_that_stops_waits_for_the_election_in_which_it_has_voted() {
     }
     assert!(done.is_set());
 }
+
+/// Symptom: a node that was stopped just after its election ended at once, as the leader.
+/// Cause: no follower had replied yet, so it found no successor.
+#[test]
+fn a_new_leader_that_stops_waits_for_the_first_reply_and_hands_over() {
+    let mut replicas = replicas();
+    replicas.elect(0);
+    replicas.node(0).transfer_leader(NodeId(2));
+    replicas.settle_where(|message| !matches!(message.body, Body::Append { .. }));
+    assert_eq!(replicas.leader(), 1);
+    let done = replicas.node(1).hand_over();
+    assert!(!done.is_set());
+    replicas.pass(HEARTBEAT_TICKS);
+    assert!(done.is_set());
+    assert_ne!(replicas.leader(), 1);
+}
+
+/// Symptom: with a round trip of 80 ms, a voter of priority 0 got all partitions.
+/// Cause: the leader gave up the best voter after a heartbeat interval, before any voter could reply.
+#[test]
+fn handing_over_keeps_the_best_voter_if_all_reply_late() {
+    let mut replicas = replicas();
+    replicas.elect(0);
+    replicas.node(0).hand_over();
+    (0..HEARTBEAT_TICKS).for_each(|_| replicas.node(0).tick());
+    replicas.settle();
+    assert_eq!(replicas.leader(), 2);
+}
+
+#[test]
+fn a_stop_during_a_transfer_asks_no_second_voter() {
+    let mut replicas = replicas();
+    replicas.elect(0);
+    let term = replicas.node(0).core.status().term;
+    replicas.node(0).transfer_leader(NodeId(2));
+    replicas.node(0).hand_over();
+    pass_two_heartbeats(&mut replicas, |message| message.term == term);
+    assert_eq!(replicas.node(1).core.status().role, Role::Candidate);
+    assert_eq!(replicas.node(2).core.status().role, Role::Follower);
+}
+
+#[test]
+fn a_transfer_during_a_stop_asks_no_second_voter() {
+    let mut replicas = replicas();
+    replicas.elect(0);
+    let term = replicas.node(0).core.status().term;
+    replicas.node(0).hand_over();
+    replicas.settle_where(|message| message.term == term);
+    assert!(replicas.node(0).try_transfer_leader(Some(NodeId(2))).is_err());
+    pass_two_heartbeats(&mut replicas, |message| message.term == term);
+    assert_eq!(replicas.node(1).core.status().role, Role::Follower);
+}
