@@ -351,7 +351,7 @@ pub const PEER_ALIVE_MS: u64 = 4 * PEER_SILENT_MS;
 /// If a node is refused for this time because another process uses its disk, in milliseconds, it stops. If that process
 /// were its own predecessor, it would have ended by then.
 pub const DISK_SHARED_MS_MAX: u64 = 5 * PEER_ALIVE_MS;
-/// A node that stops waits for the next leaders of its partitions for one election timeout, but at least this long.
+/// A node that stops waits for the next leaders of its partitions for two election timeouts, but at least this long.
 pub const HAND_OVER_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// A node that stops waits for the next leaders of its partitions at most this long.
 pub const HAND_OVER_TIMEOUT_MAX: Duration = Duration::from_secs(3);

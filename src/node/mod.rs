@@ -249,8 +249,9 @@ impl Node {
     /// Transfers the leadership of its partitions if possible, stops, and returns when everything is closed.
     pub async fn stop(self) {
         if !self.handle.0.failure.is_set() {
-            let election_timeout = self.handle.0.config.election_timeout();
-            let timeout = election_timeout.clamp(HAND_OVER_TIMEOUT_MIN, HAND_OVER_TIMEOUT_MAX);
+            // A voter that is asked and then ends costs one election timeout. The second one is for the next voter.
+            let timeout =
+                (2 * self.handle.0.config.election_timeout()).clamp(HAND_OVER_TIMEOUT_MIN, HAND_OVER_TIMEOUT_MAX);
             hand_over(&self.handle.0.mailboxes, &*self.handle.0.clock, timeout).await;
         }
         self.close().await;
