@@ -8,7 +8,7 @@ mod stop;
 
 use std::time::Duration;
 
-use bench_top::{Answer, Bench, HEARTBEAT_TICKS, replicas};
+use bench_top::{Answer, Bench, HEARTBEAT_TICKS, Replicas, replicas};
 use bytes::Bytes;
 use kapu::error::{LeaderHint, NotLeader, PartitionError};
 use kapu::limits;
@@ -667,16 +667,22 @@ fn leader_that_was_just_elected_leads_for_a_while() {
     assert_eq!(replicas.leader(), 0);
 }
 
-/// Symptom: `kapu partition transfer --to` a dead node reported success. The partition then refused writes for an
-/// election timeout, and kept its leader.
-#[test]
-fn transfer_to_a_silent_voter_is_refused_until_it_replies() {
+/// Node 1 leads, and node 3 has not replied for more than two election timeouts.
+fn replicas_with_a_silent_voter() -> Replicas {
     let mut replicas = replicas();
     replicas.elect(0);
     for _ in 0..21 {
         replicas.node(0).tick();
         replicas.settle_without(2);
     }
+    replicas
+}
+
+/// Symptom: `kapu partition transfer --to` a dead node reported success. The partition then refused writes for an
+/// election timeout, and kept its leader.
+#[test]
+fn transfer_to_a_silent_voter_is_refused_until_it_replies() {
+    let mut replicas = replicas_with_a_silent_voter();
     let refusal = replicas.node(0).try_transfer_leader(Some(NodeId(3))).unwrap_err();
     assert!(
         refusal.to_string().contains("node 3 does not reply") && refusal.is_passing(),
@@ -691,12 +697,7 @@ fn transfer_to_a_silent_voter_is_refused_until_it_replies() {
 /// After each check of the quorum, no voter counts as active until its next reply.
 #[test]
 fn transfer_never_chooses_a_silent_voter() {
-    let mut replicas = replicas();
-    replicas.elect(0);
-    for _ in 0..21 {
-        replicas.node(0).tick();
-        replicas.settle_without(2);
-    }
+    let mut replicas = replicas_with_a_silent_voter();
     (0..10).for_each(|_| replicas.node(0).tick());
     assert_eq!(replicas.node(0).try_transfer_leader(None), Ok(NodeId(2)));
 }

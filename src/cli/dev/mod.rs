@@ -109,7 +109,7 @@ pub async fn run(args: DevArgs, log_format: LogFormat) -> Result<Exit, Failure> 
         Ok(Exit::Yes) if nodes.are_running() => work(&args, &binary, &mut nodes, &mut signals).await,
         early => early,
     };
-    // If all nodes stop together, each waits in vain for a next leader. So do that only if their data is kept.
+    // Nodes that stop together wait for a next leader that never comes. So they are killed if their data is temporary.
     if matches!(data, DataDir::Kept(_)) {
         tokio::select! {
             biased;
