@@ -35,7 +35,7 @@ impl Raft {
         self.is_stopping = true;
         let should_wait = match self.role() {
             Role::Leader => {
-                self.transfer_leader();
+                self.begin_successor_search();
                 !self.other_voters().is_empty()
             }
             // The old leader may have stepped down already. Giving up would leave the partition without a leader for an
@@ -49,6 +49,22 @@ impl Raft {
         };
         self.check(&before);
         should_wait
+    }
+
+    /// Starts the search. If a transfer is in progress, the search begins with its voter.
+    fn begin_successor_search(&mut self) {
+        if let Some((leader, log)) = self.leader_and_log()
+            && let Some(transfer) = &mut leader.transfer
+        {
+            let round = leader.reads.request_round();
+            // An ordinary transfer asks its voter as soon as that has all entries.
+            transfer.search.get_or_insert(match leader.progress.get(&transfer.to) {
+                Some(progress) if progress.matched() == log.last().index => SuccessorSearch::Asked(round),
+                _ => SuccessorSearch::Probing(round),
+            });
+        } else {
+            self.transfer_leader();
+        }
     }
 
     /// Continues the search after a reply of `from`. Starts it if no voter had replied to this leader when the stop

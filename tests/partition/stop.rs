@@ -193,6 +193,30 @@ fn a_stop_during_a_transfer_asks_no_second_voter() {
     assert_eq!(replicas.node(2).core.status().role, Role::Follower);
 }
 
+/// Symptom: a node ended as the leader, although a third node was ready.
+/// Cause: its stop began during a transfer to a voter that was stopping too, and it asked only that one.
+#[test]
+fn a_stop_during_a_transfer_skips_a_voter_that_stops() {
+    let mut replicas = replicas();
+    replicas.elect(0);
+    replicas.node(1).hand_over();
+    replicas.node(0).transfer_leader(NodeId(2));
+    replicas.node(0).hand_over();
+    pass_two_heartbeats(&mut replicas, |_| true);
+    assert_eq!(replicas.leader(), 2);
+}
+
+#[test]
+fn a_stop_during_a_transfer_skips_a_voter_that_does_not_get_the_last_entry() {
+    let mut replicas = replicas();
+    replicas.node(0).tick_until(Role::PreCandidate);
+    replicas.settle_without(1);
+    replicas.node(0).transfer_leader(NodeId(2));
+    replicas.node(0).hand_over();
+    pass_two_heartbeats(&mut replicas, |message| message.to != NodeId(2));
+    assert_eq!(replicas.leader(), 2);
+}
+
 #[test]
 fn a_transfer_during_a_stop_asks_no_second_voter() {
     let mut replicas = replicas();
