@@ -352,4 +352,11 @@ impl Raft {
         };
         leader.progress.iter().map(status).collect()
     }
+
+    /// The state of the follower `node`, if this replica is the leader and that follower is live.
+    #[must_use]
+    pub fn live_follower(&self, node: NodeId) -> Option<FollowerStatus> {
+        let mut followers = self.follower_statuses().into_iter();
+        followers.find(|follower| follower.node == node && follower.is_live)
+    }
 }

@@ -5,8 +5,6 @@
 //! disks are slow. If a step takes longer, the leader continues as before, unless its node is [stopping](super::stop).
 //! The next leader skips the pre-vote, and repeats its vote requests (`candidate.rs`).
 
-use std::sync::Arc;
-
 use crate::raft::message::Body;
 use crate::raft::progress::Progress;
 use crate::raft::replica::{Raft, RoleState};
@@ -50,23 +48,18 @@ impl Raft {
         matches!(&self.role, RoleState::Leader(leader) if leader.transfer.is_some())
     }
 
-    fn best_successor(&mut self) -> Option<NodeId> {
-        let (membership, followers) = (Arc::clone(self.membership()), self.follower_statuses());
-        let is_live = |node| {
-            followers
-                .iter()
-                .any(|follower| follower.node == node && follower.is_live)
+    fn best_successor(&self) -> Option<NodeId> {
+        let RoleState::Leader(leader) = &self.role else {
+            return None;
         };
-        let (leader, _) = self.leader_and_log()?;
-        let members = membership.members();
-        let of_voter = |(node, progress): (&NodeId, _)| {
-            let member = members.get(node).filter(|member| member.is_voter && is_live(*node))?;
-            Some((*node, progress, member.priority))
+        let rank = |(node, progress): (&NodeId, &Progress)| {
+            let voter = self.membership().members().get(node).filter(|member| member.is_voter)?;
+            let matched = self.live_follower(*node)?.matched;
+            let has_replied = progress.active || matched.0 > 0;
+            has_replied.then_some((progress.active, voter.priority, matched, *node))
         };
-        let voters = leader.progress.iter().filter_map(of_voter);
-        let alive = voters.filter(|(_, progress, _): &(_, &Progress, _)| progress.active || progress.matched().0 > 0);
-        let (to, ..) = alive.max_by_key(|(_, progress, priority)| (progress.active, *priority, progress.matched()))?;
-        Some(to)
+        let (.., best) = leader.progress.iter().filter_map(rank).max()?;
+        Some(best)
     }
 
     fn begin_transfer(&mut self, to: NodeId, stays: bool) -> bool {

@@ -78,15 +78,10 @@ impl Core {
                 Some(to)
             }
             Some(to) if !self.raft.membership().has_vote(to) => return reply(Err(AdminRefusal::NoVoter(to))),
-            Some(to) if self.live_follower(to).is_none() => return reply(Err(AdminRefusal::NotLive(to))),
+            Some(to) if self.raft.live_follower(to).is_none() => return reply(Err(AdminRefusal::NotLive(to))),
             to => self.raft.transfer_leader_as_asked(to),
         };
         reply(to.ok_or(AdminRefusal::NoSuccessor));
-    }
-
-    fn live_follower(&self, node: NodeId) -> Option<FollowerStatus> {
-        let mut followers = self.raft.follower_statuses().into_iter();
-        followers.find(|follower| follower.node == node && follower.is_live)
     }
 
     /// Records that an operator has chosen this replica as the leader of `term`.
@@ -111,7 +106,7 @@ impl Core {
         if placement.voters[0] == self.raft.id() || is_old || self.balance.chosen_in == Some(self.raft.term()) {
             return None;
         }
-        self.live_follower(placement.voters[0])
+        self.raft.live_follower(placement.voters[0])
     }
 
     /// Transfers the leadership to [`Core::next_leader`] at intervals, if that replica is up to date.
