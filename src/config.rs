@@ -236,6 +236,13 @@ impl NodeConfig {
         self.tick * self.election_ticks
     }
 
+    /// How long a node that stops waits for the next leaders of its partitions.
+    #[must_use]
+    pub fn hand_over_timeout(&self) -> Duration {
+        // A voter that is asked and then ends costs one election timeout. The second one is for the next voter.
+        (2 * self.election_timeout()).clamp(limits::HAND_OVER_TIMEOUT_MIN, limits::HAND_OVER_TIMEOUT_MAX)
+    }
+
     /// Validates the settings, and returns them unchanged.
     ///
     /// # Errors

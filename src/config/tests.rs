@@ -97,6 +97,23 @@ fn partitions_stay_within_their_limits() {
 }
 
 #[test]
+fn a_stop_waits_for_two_election_timeouts_within_its_limits() {
+    for (election_ms, wait_ms) in [
+        (100, 1_000),
+        (500, 1_000),
+        (1_200, 2_400),
+        (1_500, 3_000),
+        (60_000, 3_000),
+    ] {
+        let config = NodeConfig {
+            tick: Duration::from_millis(election_ms) / ELECTION_TICKS,
+            ..three_nodes()
+        };
+        assert_eq!(config.hand_over_timeout(), Duration::from_millis(wait_ms));
+    }
+}
+
+#[test]
 fn the_election_timeout_stays_within_its_limits() {
     let tick = |ms: u64| Duration::from_millis(ms) / ELECTION_TICKS;
     for ms in [limits::ELECTION_TIMEOUT_MS_MIN, limits::ELECTION_TIMEOUT_MS_MAX] {

@@ -117,7 +117,6 @@ use tokio::sync::oneshot;
 use crate::clock::{BoxFuture, Clock};
 use crate::config::ConfigError;
 use crate::env::NetworkError;
-use crate::limits::{HAND_OVER_TIMEOUT_MAX, HAND_OVER_TIMEOUT_MIN};
 use crate::map::TooOld;
 use crate::partition::Event;
 use crate::raft::Conflict;
@@ -249,9 +248,7 @@ impl Node {
     /// Transfers the leadership of its partitions if possible, stops, and returns when everything is closed.
     pub async fn stop(self) {
         if !self.handle.0.failure.is_set() {
-            // A voter that is asked and then ends costs one election timeout. The second one is for the next voter.
-            let timeout =
-                (2 * self.handle.0.config.election_timeout()).clamp(HAND_OVER_TIMEOUT_MIN, HAND_OVER_TIMEOUT_MAX);
+            let timeout = self.handle.0.config.hand_over_timeout();
             hand_over(&self.handle.0.mailboxes, &*self.handle.0.clock, timeout).await;
         }
         self.close().await;
@@ -296,6 +293,8 @@ async fn hand_over(mailboxes: &Mailboxes, clock: &dyn Clock, timeout: Duration) 
     tokio::select! {
         biased;
         () = all => {}
-        () = clock.sleep(timeout) => tracing::warn!("not all partitions have a new leader yet; stopping anyway"),
+        () = clock.sleep(timeout) => tracing::warn!(
+            "not all partitions have a new leader yet; stopping anyway. This is normal if all nodes stop. No lock is lost"
+        ),
     }
 }
