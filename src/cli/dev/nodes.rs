@@ -44,7 +44,7 @@ pub(super) struct Node {
     pub(super) ended: bool,
 }
 
-/// A node that ended unexpectedly.
+/// A node that has ended, although `kapu dev` has not stopped it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Death {
     node: u64,
@@ -120,7 +120,7 @@ impl Nodes {
         })
     }
 
-    /// Waits until a node ends unexpectedly. Reports each node once. No report is lost if the future is dropped.
+    /// Waits until a node ends. Reports each node once. No report is lost if the future is dropped.
     pub async fn next_death(&mut self) -> Death {
         loop {
             for node in self.running.iter_mut().filter(|node| !node.ended) {
@@ -201,6 +201,14 @@ impl Death {
 
 impl fmt::Display for Death {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.status.success() {
+            return write!(
+                f,
+                "node {} was stopped or removed; its log is {}",
+                self.node,
+                self.log.display()
+            );
+        }
         write!(
             f,
             "node {} ended unexpectedly ({}); the last lines of {}:\n{}",

@@ -116,6 +116,18 @@ async fn an_unexpected_end_is_reported_once_with_the_last_log_lines() {
 }
 
 #[tokio::test]
+async fn a_clean_end_is_not_reported_as_a_failure() {
+    let (_directory, mut nodes) = fake("echo the last line");
+    nodes.start().unwrap();
+    let text = nodes.next_death().await.to_string();
+    assert!(
+        text.contains("was stopped or removed") && !text.contains("the last line"),
+        "{text}"
+    );
+    nodes.kill().await;
+}
+
+#[tokio::test]
 async fn a_port_in_use_is_detected() {
     let (_directory, mut nodes) = fake("echo 'kapu: cannot listen on 127.0.0.1:1: in use' >&2; exit 1");
     nodes.start().unwrap();
