@@ -9,6 +9,8 @@ mod bench_top;
 mod calls;
 #[path = "node/events.rs"]
 mod events;
+#[path = "node/leaders.rs"]
+mod leaders;
 #[path = "node/membership.rs"]
 mod membership;
 #[path = "node/storage.rs"]

@@ -12,6 +12,7 @@ use super::{AdminReply, AdminRequest, Admission, RemovalStep};
 use crate::clock::{BoxFuture, Clock};
 use crate::error::{AdminError, CallError, NotLeader};
 use crate::map::MapNode;
+use crate::raft::Role;
 use crate::status::NodeStatus;
 use crate::types::{ClusterId, NodeId, PartitionId};
 
@@ -219,7 +220,7 @@ impl Administrator {
     }
 
     /// Starts a transfer of the leadership of a partition to `to`, or by default to the best candidate. Returns the
-    /// node that will lead.
+    /// node that should lead next. [`Administrator::await_leader`] waits for it.
     ///
     /// # Errors
     /// As [`Administrator::admit`].
@@ -229,6 +230,20 @@ impl Administrator {
             AdminReply::HandingOverTo(node) => Ok(node),
             _ => Err(wrong_reply()),
         }
+    }
+
+    /// Waits until `node` says that it leads `partition`.
+    ///
+    /// # Errors
+    /// As [`Administrator::admit`].
+    pub async fn await_leader(&self, partition: PartitionId, node: NodeId) -> Result<(), AdminError> {
+        let leads = |status: &NodeStatus| {
+            status
+                .replica(partition)
+                .is_some_and(|replica| replica.role == Role::Leader)
+        };
+        let is_enough = |reply: &AdminReply| matches!(reply, AdminReply::Status(status) if leads(status));
+        self.administer(AdminRequest::Status(node), is_enough).await.map(drop)
     }
 
     /// Sends `request` to the leader until a reply satisfies `is_enough`. Follows leader hints.

@@ -5,6 +5,7 @@
 //! the command does not run any more.
 
 mod partitions;
+mod transfer;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,10 +22,11 @@ use crate::clock::{Clock as _, SystemClock};
 use crate::error::AdminError;
 use crate::limits;
 use crate::raft::Standing;
-use crate::types::{ClusterId, NodeId, PartitionId};
-use partitions::{PartitionList, Transferred};
+use crate::types::{ClusterId, NodeId};
+use partitions::PartitionList;
+use transfer::{PartitionName, transfer};
 
-/// How often the progress of a removal is checked.
+/// How long a command waits before it shows its progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 /// The subcommands of `kapu node`.
@@ -84,17 +86,17 @@ The node gets its share of the replicas again. Exits with 1 if its removal is co
 pub enum PartitionCommand {
     /// List all partitions with their leaders and members
     List,
-    /// Transfer the leadership of a partition
+    /// Transfer the leadership of a partition, and wait for the new leader
     #[command(after_help = "Example:
   kapu partition transfer 0 --to 2
 
 The cluster distributes the leaders over the nodes by itself. A leader that was chosen
-with this command stays until it loses the leadership. Exits with 0 when the transfer has
-started; `kapu partition list` shows the leader.")]
+with this command stays until it loses the leadership. Exits with 0 when the node leads,
+and with 70 if the transfer has started but the node does not lead after --timeout.")]
     Transfer {
-        /// The id of the partition
+        /// The number of the partition, or `system`
         #[arg(value_name = "PARTITION")]
-        partition: u32,
+        partition: PartitionName,
         /// The next leader [default: the best candidate]
         #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
         to: Option<u64>,
@@ -155,14 +157,8 @@ pub async fn run_partition(
             Ok(Exit::Yes)
         }
         PartitionCommand::Transfer { partition, to } => {
-            let administrator = reach(client, &view)?.administrator();
-            let to = administrator
-                .transfer_leader(PartitionId(partition), to.map(NodeId))
-                .await?;
-            output.print(&Transferred {
-                partition,
-                leader: to.0,
-            })?;
+            let client = reach(client, &view)?;
+            output.print(&transfer(&client, &view, (partition, to.map(NodeId)), timeout).await?)?;
             Ok(Exit::Yes)
         }
     }

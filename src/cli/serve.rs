@@ -154,11 +154,12 @@ async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> 
         _ = signals.next() => Ok(Exit::Yes),
         () = parent_gone => Ok(Exit::Yes),
     };
+    tracing::info!("this node is stopping");
     tokio::select! {
         biased;
         _ = signals.next() => note("second signal: stopping immediately"),
         () = SystemClock.sleep(STOP_MAX) => note(format_args!("the stop took longer than {STOP_MAX:?}: exiting")),
-        () = async { tokio::join!(node.stop(), clients.stop()); } => {}
+        () = async { tokio::join!(node.stop(), clients.stop()); } => tracing::info!("this node has stopped"),
     }
     result
 }

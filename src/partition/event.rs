@@ -122,7 +122,7 @@ pub enum AdminRefusal {
     #[error("there is no other voter that is reachable and could become leader")]
     NoSuccessor,
     /// The chosen leader has no vote in this partition.
-    #[error("node {0} is not a voter of this partition; `kapu partition list` shows its voters")]
+    #[error("node {0} is not a voter of this partition; `kapu partition list` shows its members")]
     NoVoter(NodeId),
     /// The chosen leader is not live.
     #[error("node {0} does not reply to the leader of this partition; start it, or choose another voter")]

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kapu::clock::{Clock, SystemClock};
-use kapu::types::{NodeId, Resource};
+use kapu::types::{NodeId, PartitionId, Resource};
 
 use crate::harness::{Cluster, PARTITIONS};
 use crate::ledger::HELD;
+use crate::process::{stderr, stdout};
 use crate::requests::{holder, must_lock, name, owner};
 
 /// An election or a hand-over fails if its syncs take longer than the timeout, and the other tests keep the disk busy.
@@ -73,6 +74,10 @@ async fn a_leader_that_is_asked_to_stop_leads_nothing_when_it_ends() {
         assert_ne!(last_role(&log, partition), "leader", "partition {partition}: {log}");
     }
     assert!(!log.contains("not all partitions have a new leader"), "{log}");
+    assert!(
+        log.contains("this node is stopping") && log.contains("this node has stopped"),
+        "{log}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -86,6 +91,37 @@ async fn a_leader_stops_with_a_warning_if_no_other_node_takes_over() {
     let log = cluster.log(leader);
     assert!(log.contains("not all partitions have a new leader"), "{log}");
     assert!(!log.contains("the stop took longer"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_system_partition_is_transferred_by_its_name() {
+    let cluster = Cluster::start_with_flags(3, &FOR_A_BUSY_DISK).await;
+    for to in [NodeId(2), NodeId(3)] {
+        let line = ["partition", "transfer", "system", "--to", &to.to_string()];
+        let output = cluster.run_kapu(&line).await;
+        assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+        assert_eq!(stdout(&output), format!("node {to} leads the system partition\n"));
+        assert_eq!(cluster.view().await.leader(PartitionId::system(PARTITIONS)), Some(to));
+    }
+}
+
+/// Symptom: `kapu partition transfer` exited with 0, but the leader stayed.
+/// Cause: it did not wait for the result, and a node counts as live for two election timeouts after its end.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transfer_to_a_node_that_has_just_ended_fails_and_names_the_leader() {
+    let mut cluster = Cluster::start_with_flags(3, &["--election-timeout", "5s"]).await;
+    let lock = name("any");
+    let leader = cluster.leader_of(&lock).await;
+    let to = cluster.ids().into_iter().find(|id| *id != leader).expect("three nodes");
+    cluster.kill(to);
+    let (partition, id) = (lock.partition(PARTITIONS).to_string(), to.to_string());
+    let line = ["partition", "transfer", &partition, "--to", &id, "--timeout", "3s"];
+    let output = cluster.run_kapu(&line).await;
+    let said = stderr(&output);
+    assert_eq!(output.status.code(), Some(70), "{said}");
+    assert!(said.contains("waiting for the new leader"), "{said}");
+    let result = format!("node {to} has not become the leader within 3s; node {leader} leads");
+    assert!(said.contains(&result), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -261,15 +261,8 @@ async fn leadership_is_handed_over_by_hand() {
     let line = ["partition", "transfer", &partition.to_string(), "--to", &to.to_string()];
     let output = cluster.run_kapu(&line).await;
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
-    assert!(
-        stdout(&output).contains(&format!("to node {to}")),
-        "{}",
-        stdout(&output)
-    );
-    until("the successor leads", async || {
-        (cluster.view().await.leader(partition) == Some(to)).then_some(())
-    })
-    .await;
+    assert_eq!(stdout(&output), format!("node {to} leads partition {partition}\n"));
+    assert_eq!(cluster.view().await.leader(partition), Some(to));
     let found = holder(&client, &lock).await;
     assert_eq!(found.map(|(owner, token, _)| (owner, token)), Some((keeper, token)));
 }

@@ -1,4 +1,4 @@
-//! The output of `kapu partition`.
+//! The output of `kapu partition list`.
 
 use serde::Serialize;
 
@@ -7,6 +7,9 @@ use crate::cli::view::ClusterView;
 use crate::raft::Standing;
 use crate::status::PartitionStatus;
 use crate::types::NodeId;
+
+/// The name of the system partition on the command line.
+pub const SYSTEM: &str = "system";
 
 const fn word(standing: Standing) -> &'static str {
     match standing {
@@ -77,27 +80,12 @@ impl Report for PartitionList {
                 members.push_str("; a change is in progress");
             }
             let name = if row.system {
-                "system".to_owned()
+                SYSTEM.to_owned()
             } else {
                 row.partition.to_string()
             };
             rows.push(vec![name, row.leader.to_string(), row.term.to_string(), members]);
         }
         table(&rows)
-    }
-}
-
-#[derive(Debug, Serialize)]
-pub struct Transferred {
-    pub partition: u32,
-    pub leader: u64,
-}
-
-impl Report for Transferred {
-    fn text(&self) -> String {
-        format!(
-            "partition {} is being transferred to node {}\n",
-            self.partition, self.leader
-        )
     }
 }

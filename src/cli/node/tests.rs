@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::*;
 use crate::cli::view::tests::status;
 use crate::raft::{FollowerStatus, Membership, Role};
-use crate::types::Index;
+use crate::types::{Index, PartitionId};
 
 /// Nodes 1 and 2 are voters, node 3 is a learner that lacks 2000 entries, and node 1 leads both partitions.
 fn view() -> ClusterView {
