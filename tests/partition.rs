@@ -694,7 +694,24 @@ fn transfer_to_a_silent_voter_is_refused_until_it_replies() {
     assert_eq!(replicas.leader(), 2);
 }
 
-/// After each check of the quorum, no voter counts as active until its next reply.
+/// Symptom: `kapu partition transfer --to` the current leader reported success, and then another node became leader.
+#[test]
+fn transfer_is_refused_while_another_is_in_progress() {
+    let mut replicas = replicas();
+    replicas.elect(0);
+    replicas.node(0).transfer_leader(NodeId(3));
+    for to in [Some(NodeId(1)), Some(NodeId(2)), None] {
+        let refusal = replicas.node(0).try_transfer_leader(to).unwrap_err();
+        assert!(
+            refusal.to_string().contains("in progress") && refusal.is_passing(),
+            "{refusal}"
+        );
+    }
+    replicas.settle();
+    assert_eq!(replicas.leader(), 2);
+}
+
+/// After each check of the quorum, no voter counts as active until its next reply. So that flag cannot exclude node 3.
 #[test]
 fn transfer_never_chooses_a_silent_voter() {
     let mut replicas = replicas_with_a_silent_voter();

@@ -127,6 +127,9 @@ pub enum AdminRefusal {
     /// The chosen leader is not live.
     #[error("node {0} does not reply to the leader of this partition; start it, or choose another voter")]
     NotLive(NodeId),
+    /// The leadership is already being transferred, for example because the node is stopping.
+    #[error("another transfer of the leadership is in progress")]
+    Transferring,
     /// Too many requests are waiting.
     #[error(transparent)]
     Overloaded(Overloaded),
@@ -140,6 +143,7 @@ impl AdminRefusal {
             self,
             Self::NotLeader(_)
                 | Self::NotLive(_)
+                | Self::Transferring
                 | Self::Overloaded(_)
                 | Self::Change(
                     ReconfigureError::UnderWay

@@ -253,7 +253,7 @@ impl Raft {
         );
         if progress.accepted(matched) {
             self.advance_commit();
-            self.continue_transfer(from);
+            self.continue_transfer();
         }
     }
 
@@ -276,7 +276,7 @@ impl Raft {
     }
 
     /// Records a reply in this term, which proves that the sender still follows this leader. Confirms reads, and
-    /// continues the search of a stopping leader.
+    /// continues a transfer.
     pub(super) fn record_reply(&mut self, from: NodeId, round: u64) -> Option<&mut Progress> {
         let (leader, _) = self.leader_and_log()?;
         let progress = leader.progress.get_mut(&from)?;
@@ -284,9 +284,11 @@ impl Raft {
         progress.silent_ticks = 0;
         progress.round = progress.round.max(round);
         self.confirm_reads();
-        if self.is_stopping {
-            self.continue_successor_search(from);
+        // No voter had replied when the stop began, or the last transfer was cancelled.
+        if self.is_stopping && !self.is_transferring() {
+            self.transfer_leader();
         }
+        self.continue_transfer();
         let (leader, _) = self.leader_and_log()?;
         leader.progress.get_mut(&from)
     }

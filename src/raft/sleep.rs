@@ -29,6 +29,8 @@ impl Raft {
         let is_recent = self.elapsed < silent_ticks_max(self.config.election_ticks);
         match (&self.role, self.leader) {
             _ if self.log.is_writing() => None,
+            // It needs the replies to its heartbeats to find a successor.
+            (RoleState::Leader(_), _) if self.is_stopping => None,
             (RoleState::Leader(_), _) => self.try_sleep_as_leader(),
             (RoleState::Follower(_), Some(node)) if is_recent => Some(vec![Contact {
                 node,

@@ -1,36 +1,47 @@
 //! The transfer of leadership (thesis, section 3.10).
 //!
-//! The leader accepts no more proposals, waits until the next leader has all entries, and then asks it to start an
-//! election. Each of the two steps may take one election timeout, which is [longer](super::election_timeout) while
+//! The leader accepts no more proposals, and waits until the next leader is *ready*: it has all entries, and has
+//! replied in a new [round](super::read), so it still runs. Then the leader *asks* it to start an election, with
+//! `TimeoutNow`. Each of the two steps may take one election timeout, which is [longer](super::election_timeout) while
 //! disks are slow. If a step takes longer, the leader continues as before, unless its node is [stopping](super::stop).
 //! The next leader skips the pre-vote, and repeats its vote requests (`candidate.rs`).
 
 use crate::raft::message::Body;
 use crate::raft::progress::Progress;
 use crate::raft::replica::{Raft, RoleState};
-use crate::raft::stop::SuccessorSearch;
-use crate::types::NodeId;
+use crate::types::{Index, NodeId};
 
 /// A transfer in progress.
 #[derive(Clone, Copy, Debug)]
 pub struct Transfer {
     pub(super) to: NodeId,
-    pub(super) ticks: u32,
+    /// Whether an operator has requested it, so that the balance does not move the next leader.
     pub(super) stays: bool,
-    /// Set if the node is stopping.
-    pub(super) search: Option<SuccessorSearch>,
+    /// Whether `to` was asked to start an election.
+    pub(super) has_asked: bool,
+    /// The round that began with the transfer, or when a voter was last asked.
+    pub(super) round: u64,
+    /// The ticks since that moment.
+    pub(super) ticks: u32,
+}
+
+impl Transfer {
+    /// Whether a voter could be asked now, if the log ends at `last`.
+    pub(super) fn is_ready(&self, voter: &Progress, last: Index) -> bool {
+        voter.round >= self.round && voter.matched() == last
+    }
 }
 
 impl Raft {
     /// Starts a transfer to the best voter, by priority and then by progress. Returns that voter, or `None` if this
-    /// replica is not the leader or no other voter is live and has replied.
+    /// replica is not the leader, if a transfer is in progress, or if no live voter has replied to this leader.
     pub fn transfer_leader(&mut self) -> Option<NodeId> {
         let to = self.best_successor()?;
         self.begin_transfer(to, false).then_some(to)
     }
 
     /// Starts a transfer to `to`. Returns false if this replica is not the leader, if `to` is not another voter, or if
-    /// the node is stopping and a transfer is in progress.
+    /// a transfer is in progress: two candidates can both lose.
     pub fn transfer_leader_to(&mut self, to: NodeId) -> bool {
         self.begin_transfer(to, false)
     }
@@ -54,9 +65,9 @@ impl Raft {
         };
         let rank = |(node, progress): (&NodeId, &Progress)| {
             let voter = self.membership().members().get(node).filter(|member| member.is_voter)?;
-            let matched = self.live_follower(*node)?.matched;
-            let has_replied = progress.active || matched.0 > 0;
-            has_replied.then_some((progress.active, voter.priority, matched, *node))
+            let has_replied = progress.active || progress.matched().0 > 0;
+            let is_live = has_replied && self.live_follower(*node).is_some();
+            is_live.then_some((progress.active, voter.priority, progress.matched(), *node))
         };
         let (.., best) = leader.progress.iter().filter_map(rank).max()?;
         Some(best)
@@ -68,48 +79,44 @@ impl Raft {
             .members()
             .get(&to)
             .is_some_and(|member| member.is_voter);
-        let is_stopping = self.is_stopping;
         let Some((leader, _)) = self.leader_and_log().filter(|_| is_voter) else {
             return false;
         };
-        if !leader.progress.contains_key(&to) || is_stopping && leader.transfer.is_some() {
+        if !leader.progress.contains_key(&to) || leader.transfer.is_some() {
             return false;
         }
-        let search = is_stopping.then(|| SuccessorSearch::Probing(leader.reads.request_round()));
         leader.transfer = Some(Transfer {
             to,
-            ticks: 0,
             stays,
-            search,
+            has_asked: false,
+            round: leader.reads.request_round(),
+            ticks: 0,
         });
-        self.continue_transfer(to);
         true
     }
 
-    /// Continues the transfer after `from` has acknowledged entries: if it is the next leader and has all entries, it
-    /// may start an election.
-    pub(super) fn continue_transfer(&mut self, from: NodeId) {
+    /// Asks the next leader to start an election, if it is ready and was not asked yet.
+    pub(super) fn continue_transfer(&mut self) {
         let Some((leader, log)) = self.leader_and_log() else {
             return;
         };
-        let (Some(transfer), Some(progress)) = (&mut leader.transfer, leader.progress.get(&from)) else {
+        let Some(transfer) = leader.transfer.as_mut().filter(|transfer| !transfer.has_asked) else {
             return;
         };
-        if transfer.to != from || progress.matched() != log.last().index {
+        let (to, stays) = (transfer.to, transfer.stays);
+        if !leader
+            .progress
+            .get(&to)
+            .is_some_and(|voter| transfer.is_ready(voter, log.last().index))
+        {
             return;
         }
-        match transfer.search {
-            None => {}
-            Some(SuccessorSearch::Probing(round)) if progress.round >= round => {
-                transfer.search = Some(SuccessorSearch::Asked(leader.reads.request_round()));
-            }
-            Some(_) => return,
-        }
+        transfer.has_asked = true;
+        transfer.round = leader.reads.request_round();
         // The next leader now needs a round trip and a sync. If this leader accepted proposals before the vote
         // request arrives, it would append entries that the next leader does not have, and the election would fail.
         transfer.ticks = 0;
-        let stays = transfer.stays;
-        self.send(from, Body::TimeoutNow { stays });
+        self.send(to, Body::TimeoutNow { stays });
     }
 
     /// Handles a tick during a transfer: cancels it if a step takes longer than an election timeout.

@@ -160,7 +160,7 @@ fn a_new_leader_that_stops_waits_for_the_first_reply_and_hands_over() {
     let mut replicas = replicas();
     replicas.elect(0);
     replicas.node(0).transfer_leader(NodeId(2));
-    replicas.settle_where(|message| !matches!(message.body, Body::Append { .. }));
+    replicas.settle_where(|message| message.from != NodeId(2) || !matches!(message.body, Body::Append { .. }));
     assert_eq!(replicas.leader(), 1);
     let done = replicas.node(1).hand_over();
     assert!(!done.is_set());
@@ -187,6 +187,7 @@ fn a_stop_during_a_transfer_asks_no_second_voter() {
     replicas.elect(0);
     let term = replicas.node(0).core.status().term;
     replicas.node(0).transfer_leader(NodeId(2));
+    replicas.settle_where(|message| message.term == term);
     replicas.node(0).hand_over();
     pass_two_heartbeats(&mut replicas, |message| message.term == term);
     assert_eq!(replicas.node(1).core.status().role, Role::Candidate);
@@ -217,6 +218,45 @@ fn a_stop_during_a_transfer_skips_a_voter_that_does_not_get_the_last_entry() {
     assert_eq!(replicas.leader(), 2);
 }
 
+/// Symptom: with an election timeout of 4 s, a node ended as the leader, although a third node was ready.
+/// Cause: it had sent `TimeoutNow` to a dead voter that had all entries, and waited for that election.
+#[test]
+fn a_stop_during_a_transfer_skips_a_voter_that_has_just_ended() {
+    let mut replicas = replicas();
+    replicas.elect(0);
+    replicas.node(0).transfer_leader(NodeId(3));
+    replicas.settle_without(2);
+    replicas.node(0).hand_over();
+    pass_two_heartbeats(&mut replicas, |message| message.to != NodeId(3));
+    assert_eq!(replicas.leader(), 1);
+}
+
+#[test]
+fn handing_over_asks_the_only_ready_voter_again() {
+    let mut replicas = replicas();
+    replicas.elect(0);
+    replicas.node(0).hand_over();
+    replicas.settle_where(|message| message.to != NodeId(2) && !matches!(message.body, Body::TimeoutNow { .. }));
+    pass_two_heartbeats(&mut replicas, |message| message.to != NodeId(2));
+    assert_eq!(replicas.leader(), 2);
+}
+
+/// A sleeping leader gets no replies, so it would not start its search again after a cancelled transfer.
+#[test]
+fn a_leader_that_stops_does_not_sleep() {
+    let mut replicas = replicas();
+    replicas.elect(0);
+    replicas.node(0).hand_over();
+    // Node 3 gets `TimeoutNow` and is silent from then on.
+    replicas.settle_where(|message| !matches!(message.body, Body::TimeoutNow { .. }));
+    for _ in 0..30 {
+        replicas.node(0).tick();
+        assert!(replicas.node(0).core.try_sleep().is_none());
+        replicas.settle_where(|message| message.to != NodeId(3) && !matches!(message.body, Body::TimeoutNow { .. }));
+    }
+    assert_eq!(replicas.leader(), 0);
+}
+
 #[test]
 fn a_transfer_during_a_stop_asks_no_second_voter() {
     let mut replicas = replicas();
@@ -224,7 +264,8 @@ fn a_transfer_during_a_stop_asks_no_second_voter() {
     let term = replicas.node(0).core.status().term;
     replicas.node(0).hand_over();
     replicas.settle_where(|message| message.term == term);
-    assert!(replicas.node(0).try_transfer_leader(Some(NodeId(2))).is_err());
+    let refusal = replicas.node(0).try_transfer_leader(Some(NodeId(2))).unwrap_err();
+    assert!(refusal.is_passing(), "{refusal}");
     pass_two_heartbeats(&mut replicas, |message| message.term == term);
     assert_eq!(replicas.node(1).core.status().role, Role::Follower);
 }

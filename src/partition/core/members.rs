@@ -63,14 +63,16 @@ impl Core {
 
     /// Whether a follower is live and almost up to date.
     fn is_close(&self, follower: &FollowerStatus) -> bool {
-        let last = self.raft.log().last().index;
-        follower.is_live && follower.matched.0 + limits::CAUGHT_UP_ENTRIES_MAX >= last.0
+        follower.is_live && follower.is_caught_up(self.raft.log().last().index)
     }
 
     /// Starts a transfer of leadership to `to`, or to the best candidate. Replies with the next leader.
     pub(super) fn transfer_leader(&mut self, to: Option<NodeId>, reply: AdminCallback<NodeId>) {
         if !self.raft.may_serve() {
             return reply(Err(AdminRefusal::NotLeader(self.not_leader())));
+        }
+        if self.raft.is_transferring() {
+            return reply(Err(AdminRefusal::Transferring));
         }
         let to = match to {
             Some(to) if to == self.raft.id() => {
