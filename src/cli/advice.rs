@@ -113,6 +113,28 @@ pub fn unreached_nodes(view: &ClusterView) -> Option<String> {
     ))
 }
 
+/// Names the live voters that are far behind a leader. If another node stopped now, writes would wait for them.
+pub fn lagging_nodes(view: &ClusterView) -> Option<String> {
+    let mut nodes = BTreeSet::new();
+    for (_, replica) in view.leaders() {
+        let voters = replica
+            .followers
+            .iter()
+            .filter(|follower| follower.is_live && replica.membership.has_vote(follower.node));
+        nodes.extend(
+            voters
+                .filter(|voter| !voter.is_caught_up(replica.last))
+                .map(|voter| voter.node),
+        );
+    }
+    (!nodes.is_empty()).then(|| {
+        format!(
+            "node {} is not up to date; do not stop another node yet. `kapu node list` shows how many entries it lacks",
+            list_nodes(&nodes)
+        )
+    })
+}
+
 /// Why the other nodes have no memory for the replicas of `node`, if the locks are spread evenly.
 pub fn lacks_memory(view: &ClusterView, node: NodeId) -> Option<String> {
     let takers = view.members().filter(|info| !info.is_draining && !info.is_leaving);
@@ -156,6 +178,7 @@ pub fn upgrade(view: &ClusterView) -> Option<String> {
 mod tests {
     use super::*;
     use crate::cli::view::tests::status;
+    use crate::limits::CAUGHT_UP_ENTRIES_MAX;
     use crate::raft::{FollowerStatus, Membership, Role};
     use crate::types::{Index, PartitionId};
 
@@ -235,6 +258,28 @@ mod tests {
         let replies = [leader, status(2, &[])].map(|status| (status.client_address.clone(), Ok(status)));
         let warning = unreached_nodes(&ClusterView::of(replies.into())).unwrap();
         assert!(warning.starts_with("node 2 runs"), "{warning}");
+    }
+
+    /// Symptom: `kapu status --check` passed just after a restart, while the node lacked most of the log.
+    #[test]
+    fn a_voter_that_is_far_behind_is_named() {
+        let warning = |lacks: u64| {
+            let mut leader = status(1, &[(Role::Leader, 1)]);
+            let replica = &mut leader.partitions[0];
+            replica.membership = Membership::of_voters([1, 2].map(|id| (NodeId(id), format!("h{id}:2")))).into();
+            replica.last = Index(5000);
+            // Node 3 has no vote.
+            let follower = |(id, matched)| FollowerStatus {
+                node: NodeId(id),
+                matched: Index(matched),
+                is_live: true,
+            };
+            replica.followers = [(2, 5000 - lacks), (3, 0)].map(follower).into();
+            lagging_nodes(&ClusterView::of(vec![("h1:1".to_owned(), Ok(leader))]))
+        };
+        assert_eq!(warning(CAUGHT_UP_ENTRIES_MAX), None);
+        let warning = warning(CAUGHT_UP_ENTRIES_MAX + 1).unwrap();
+        assert!(warning.starts_with("node 2 is not up to date"), "{warning}");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! `kapu status`: shows all nodes and partitions of a cluster.
 //!
 //! The exit code is 0 if every partition has a leader, 1 if not, and 69 if no node replies. With `--check`, it is 0
-//! only if all nodes take part.
+//! only if all nodes take part and there is no warning.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +21,8 @@ use crate::types::NodeId;
 /// Arguments of `kapu status`.
 #[derive(Debug, clap::Args)]
 pub struct StatusArgs {
-    /// Also exit with 1 if a node does not reply or does not take part in its cluster, unless it is drained
+    /// Also exit with 1 if a node does not reply or does not take part in its cluster, unless it is drained; and on
+    /// warnings, for example about a node that is not up to date
     #[arg(long)]
     check: bool,
     /// Show each replica of each partition [default: only partitions without a leader]
@@ -44,6 +45,7 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
     let mut warnings = node_warnings(&view);
     warnings.extend(view.statuses().find_map(|status| status.pause_warning()));
     warnings.extend(advice::unreached_nodes(&view));
+    warnings.extend(advice::lagging_nodes(&view));
     warnings
         .iter()
         .chain(&advice::needed_nodes(&view))
