@@ -239,7 +239,7 @@ impl NodeConfig {
     /// How long a node that stops waits for the next leaders of its partitions.
     #[must_use]
     pub fn hand_over_timeout(&self) -> Duration {
-        // A voter that is asked and then ends costs one election timeout. The second one is for the next voter.
+        // If the chosen voter crashes, the leader notices it after one timeout. The next voter needs a second one.
         (2 * self.election_timeout()).clamp(limits::HAND_OVER_TIMEOUT_MIN, limits::HAND_OVER_TIMEOUT_MAX)
     }
 

@@ -26,7 +26,7 @@ use crate::types::{ClusterId, NodeId};
 use partitions::PartitionList;
 use transfer::{PartitionName, transfer};
 
-/// How long a command waits before it shows its progress.
+/// How often the progress of a removal is checked.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 /// The subcommands of `kapu node`.
@@ -158,7 +158,7 @@ pub async fn run_partition(
         }
         PartitionCommand::Transfer { partition, to } => {
             let client = reach(client, &view)?;
-            output.print(&transfer(&client, &view, (partition, to.map(NodeId)), timeout).await?)?;
+            output.print(&transfer(&client, &view, partition, to.map(NodeId), timeout).await?)?;
             Ok(Exit::Yes)
         }
     }

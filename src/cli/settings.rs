@@ -89,8 +89,8 @@ pub struct Settings {
     pub advertise: Option<String>,
     /// How long a follower waits for its leader before it starts an election; the real time is random, up to twice this
     /// value. Use at least three times the round trip time between the nodes. While disks are slow, nodes wait up to 16
-    /// times as long. A node that stops waits twice as long for the next leaders, but from 1s to 3s. Give all nodes the
-    /// same value; in a rolling restart, at most double or halve it [default: 400ms]
+    /// times as long. A node that stops waits for the next leaders for twice this value, but at least 1s and at most
+    /// 3s. Give all nodes the same value; in a rolling restart, at most double or halve it [default: 400ms]
     #[arg(long, env = "KAPU_ELECTION_TIMEOUT", value_name = "TIME", value_parser = duration::parse, allow_hyphen_values = true)]
     #[serde(deserialize_with = "duration::deserialize_option")]
     pub election_timeout: Option<Duration>,

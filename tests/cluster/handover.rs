@@ -108,7 +108,7 @@ async fn the_system_partition_is_transferred_by_its_name() {
 /// Symptom: `kapu partition transfer` exited with 0, but the leader stayed.
 /// Cause: it did not wait for the result, and a node counts as live for two election timeouts after its end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transfer_to_a_node_that_has_just_ended_fails_and_names_the_leader() {
+async fn a_transfer_to_a_node_that_has_just_ended_fails() {
     let mut cluster = Cluster::start_with_flags(3, &["--election-timeout", "5s"]).await;
     let lock = name("any");
     let leader = cluster.leader_of(&lock).await;
@@ -119,9 +119,10 @@ async fn a_transfer_to_a_node_that_has_just_ended_fails_and_names_the_leader() {
     let output = cluster.run_kapu(&line).await;
     let said = stderr(&output);
     assert_eq!(output.status.code(), Some(70), "{said}");
-    assert!(said.contains("waiting for the new leader"), "{said}");
-    let result = format!("node {to} has not become the leader within 3s; node {leader} leads");
+    assert!(said.contains("still waiting"), "{said}");
+    let result = format!("node {to} has not become the leader within 3s");
     assert!(said.contains(&result), "{said}");
+    assert_eq!(cluster.leader_of(&lock).await, leader);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -44,7 +44,7 @@ pub(super) struct Node {
     pub(super) ended: bool,
 }
 
-/// A node that has ended, although `kapu dev` has not stopped it.
+/// A node that has crashed, or that a user has stopped or removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Death {
     node: u64,

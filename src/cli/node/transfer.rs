@@ -6,14 +6,16 @@ use std::time::Duration;
 use humantime::format_duration;
 use serde::Serialize;
 
-use super::PROGRESS_EVERY;
 use super::partitions::SYSTEM;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{Report, note};
-use crate::cli::view::{ClusterView, look};
+use crate::cli::view::ClusterView;
 use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
 use crate::types::{NodeId, PartitionId};
+
+/// After this time, the command says that it is still waiting.
+const NOTE_AFTER: Duration = Duration::from_secs(1);
 
 /// A partition as `kapu partition list` names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +58,8 @@ impl Report for Transferred {
 pub async fn transfer(
     client: &Client,
     view: &ClusterView,
-    (name, to): (PartitionName, Option<NodeId>),
+    name: PartitionName,
+    to: Option<NodeId>,
     timeout: Duration,
 ) -> Result<Transferred, Failure> {
     let partition = match name {
@@ -71,12 +74,13 @@ pub async fn transfer(
         let to = administrator.transfer_leader(partition, to).await?;
         match administrator.await_leader(partition, to).await {
             Ok(()) => Ok(to),
-            Err(_) => check_leader(client, partition, to, timeout).await,
+            Err(error) if error.is_retryable() => Err(not_leader_yet(to, timeout)),
+            Err(error) => Err(error.into()),
         }
     };
     let report_delay = async {
-        SystemClock.sleep(PROGRESS_EVERY).await;
-        note("waiting for the new leader (--timeout sets how long)");
+        SystemClock.sleep(NOTE_AFTER).await;
+        note("the leader has not changed yet; still waiting (see --timeout)");
         std::future::pending().await
     };
     let leader = tokio::select! {
@@ -91,21 +95,11 @@ pub async fn transfer(
     })
 }
 
-/// Asks all nodes who leads after the wait has ended, and fails if it is not `to`.
-async fn check_leader(
-    client: &Client,
-    partition: PartitionId,
-    to: NodeId,
-    timeout: Duration,
-) -> Result<NodeId, Failure> {
-    let now = match look(client, timeout).await.completed(client).await.leader(partition) {
-        Some(leader) if leader == to => return Ok(to),
-        Some(leader) => format!("node {leader} leads"),
-        None => "no node that replies leads".to_owned(),
-    };
+fn not_leader_yet(to: NodeId, timeout: Duration) -> Failure {
     let message = format!(
-        "node {to} has not become the leader within {}; {now}. `kapu node list` shows whether node {to} replies and is up to date",
+        "node {to} has not become the leader within {}. `kapu partition list` shows the leader, and `kapu node list` shows whether \
+         node {to} replies and is up to date",
         format_duration(timeout)
     );
-    Err(Failure::new(Exit::Unknown, message))
+    Failure::new(Exit::Unknown, message)
 }
