@@ -21,13 +21,19 @@ pub fn free_addresses(count: usize) -> io::Result<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+    use std::time::Duration;
 
     use super::*;
+    use crate::clock::{Clock as _, SystemClock};
 
     #[test]
     fn free_addresses_differ_and_can_be_listened_on() {
         let addresses = free_addresses(6).unwrap();
         assert_eq!(addresses.iter().collect::<BTreeSet<_>>().len(), 6);
-        assert!(addresses.iter().all(|address| TcpListener::bind(address).is_ok()));
+        // A child process of another test has a copy of each open socket, until it has started its program.
+        let deadline = SystemClock.now() + Duration::from_secs(60);
+        while !addresses.iter().all(|address| TcpListener::bind(address).is_ok()) {
+            assert!(SystemClock.now() < deadline, "one of {addresses:?} stays in use");
+        }
     }
 }

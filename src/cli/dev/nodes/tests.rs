@@ -1,8 +1,5 @@
 //! Tests of the node processes, with a shell script instead of `kapu serve`.
 
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
-
 use tempfile::TempDir;
 
 use super::*;
@@ -16,14 +13,13 @@ const OBEDIENT: &str = "echo started; trap 'exit 0' TERM; cat <&0 & wait";
 fn fake(script: &str) -> (TempDir, Nodes) {
     let directory = tempfile::tempdir().unwrap();
     let binary = directory.path().join("kapu");
-    #[expect(clippy::disallowed_methods, reason = "a test makes a script")]
-    let mut file = std::fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o755)
-        .open(&binary)
-        .unwrap();
-    write!(file, "#!/bin/sh\n{script}\n").unwrap();
+    // A child process writes the file. If this process did, a child of another test could inherit the open file, and
+    // the script would fail to start with "text file busy".
+    let written = std::process::Command::new("sh")
+        .args(["-c", r#"printf '#!/bin/sh\n%s\n' "$0" > "$1" && chmod +x "$1""#, script])
+        .arg(&binary)
+        .status();
+    assert!(written.unwrap().success());
     let data = directory.path().to_owned();
     let plan = Plan {
         binary,
