@@ -1,6 +1,6 @@
 //! The state of a cluster, combined from the status replies of its nodes.
 //!
-//! A node counts as the leader of a partition only if it says so itself, in the highest term that any reply contains. A
+//! A node counts as the leader of a partition only if it says so itself, and no follower or leader has a higher term. A
 //! replaced leader may not know yet that it was replaced, and followers may still name a leader that has died.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -258,14 +258,16 @@ impl ClusterView {
             .flat_map(|status| status.replicas().map(|replica| (status.node_id, replica)))
     }
 
-    /// The node that says that it leads `partition`, in the highest term of all replies.
+    /// The node that says that it leads `partition`, in the highest term of all replicas that are not candidates.
     #[must_use]
     pub fn leader(&self, partition: PartitionId) -> Option<NodeId> {
         let mine = || {
             self.statuses()
                 .filter_map(|status| Some((status.node_id, status.replica(partition)?)))
         };
-        let term = mine().map(|(_, replica)| replica.term).max()?;
+        // A candidate whose disk hangs never sends its requests. If it does, its voters have its term too.
+        let others = mine().filter(|(_, replica)| replica.role != Role::Candidate);
+        let term = others.map(|(_, replica)| replica.term).max()?;
         mine()
             .find(|(_, replica)| replica.role == Role::Leader && replica.term == term)
             .map(|(node, _)| node)
@@ -451,6 +453,18 @@ pub(super) mod tests {
         assert_eq!(view.leader(PartitionId(0)), Some(NodeId(1)));
         assert_eq!(view.leader(PartitionId(1)), None);
         assert_eq!((view.led(), view.is_ready()), (1, false));
+    }
+
+    /// Symptom: `kapu status` said that partitions had no leader, while they granted locks.
+    /// Cause: a node whose disk hung was asked to take over, and stayed a candidate in a term that it never stored.
+    #[test]
+    fn the_term_of_a_candidate_alone_does_not_hide_the_leader() {
+        let view = ClusterView::of(vec![
+            said(1, &[(Role::Leader, 4)]),
+            said(2, &[(Role::Follower, 4)]),
+            said(3, &[(Role::Candidate, 5)]),
+        ]);
+        assert_eq!(view.leader(PartitionId(0)), Some(NodeId(1)));
     }
 
     #[test]
