@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cli::view::ClusterView;
 use crate::limits::TOLERANT_VOTERS_MIN;
+use crate::raft::FollowerStatus;
 use crate::status::{NodeInfo, PartitionStatus};
 use crate::types::{NodeId, list_nodes};
 
@@ -109,27 +110,29 @@ pub fn unreached_nodes(view: &ClusterView) -> Option<String> {
     let is_up = |node: &NodeId| view.statuses().any(|status| status.node_id == *node);
     let nodes: Vec<_> = silent.map(|follower| follower.node).filter(is_up).collect();
     (!nodes.is_empty()).then(|| format!(
-        "node {} runs, but does not reply to node {leader}; check its peer address in `kapu node list`, and the firewalls", list_nodes(&nodes)
+        "node {} runs, but does not reply to node {leader}. If it has just started, wait. Otherwise check its peer address in `kapu node list`, and the firewalls", list_nodes(&nodes)
     ))
 }
 
-/// Names the live voters that are far behind a leader. If another node stopped now, writes would wait for them.
-pub fn lagging_nodes(view: &ClusterView) -> Option<String> {
-    let mut nodes = BTreeSet::new();
-    for (_, replica) in view.leaders() {
-        let voters = replica
-            .followers
-            .iter()
-            .filter(|follower| follower.is_live && replica.membership.has_vote(follower.node));
-        nodes.extend(
-            voters
-                .filter(|voter| !voter.is_caught_up(replica.last))
-                .map(|voter| voter.node),
-        );
+/// Names the running voters that still lack entries that were committed `before`. If another node stopped now, writes
+/// would wait for them.
+pub fn lagging_nodes(before: &ClusterView, now: &ClusterView) -> Option<String> {
+    let mut committed = BTreeMap::new();
+    for (_, replica) in before.replicas() {
+        let highest = committed.entry(replica.partition).or_insert(replica.commit);
+        *highest = replica.commit.max(*highest);
     }
+    let mut nodes = BTreeSet::new();
+    for (_, replica) in now.leaders() {
+        let lags = |follower: &&FollowerStatus| {
+            replica.membership.has_vote(follower.node) && Some(&follower.matched) < committed.get(&replica.partition)
+        };
+        nodes.extend(replica.followers.iter().filter(lags).map(|follower| follower.node));
+    }
+    nodes.retain(|node| now.statuses().any(|status| status.node_id == *node));
     (!nodes.is_empty()).then(|| {
         format!(
-            "node {} is not up to date; do not stop another node yet. `kapu node list` shows how many entries it lacks",
+            "node {} lacks committed entries; do not stop another node yet. `kapu node list` shows how many",
             list_nodes(&nodes)
         )
     })
@@ -178,8 +181,7 @@ pub fn upgrade(view: &ClusterView) -> Option<String> {
 mod tests {
     use super::*;
     use crate::cli::view::tests::status;
-    use crate::limits::CAUGHT_UP_ENTRIES_MAX;
-    use crate::raft::{FollowerStatus, Membership, Role};
+    use crate::raft::{Membership, Role};
     use crate::types::{Index, PartitionId};
 
     /// Only node 1 replies.
@@ -260,26 +262,31 @@ mod tests {
         assert!(warning.starts_with("node 2 runs"), "{warning}");
     }
 
-    /// Symptom: `kapu status --check` passed just after a restart, while the node lacked most of the log.
-    #[test]
-    fn a_voter_that_is_far_behind_is_named() {
-        let warning = |lacks: u64| {
-            let mut leader = status(1, &[(Role::Leader, 1)]);
-            let replica = &mut leader.partitions[0];
-            replica.membership = Membership::of_voters([1, 2].map(|id| (NodeId(id), format!("h{id}:2")))).into();
-            replica.last = Index(5000);
-            // Node 3 has no vote.
-            let follower = |(id, matched)| FollowerStatus {
-                node: NodeId(id),
-                matched: Index(matched),
-                is_live: true,
-            };
-            replica.followers = [(2, 5000 - lacks), (3, 0)].map(follower).into();
-            lagging_nodes(&ClusterView::of(vec![("h1:1".to_owned(), Ok(leader))]))
+    /// Node 1 leads, and has committed up to `commit`. Node 2 has the entries up to `matched`, and its leader has not
+    /// heard it lately. The voter 3 is down, and node 4 has no vote.
+    fn view_with_followers(commit: u64, matched: u64) -> ClusterView {
+        let mut leader = status(1, &[(Role::Leader, 1)]);
+        let replica = &mut leader.partitions[0];
+        replica.membership = Membership::of_voters([1, 2, 3].map(|id| (NodeId(id), format!("h{id}:2")))).into();
+        replica.commit = Index(commit);
+        let follower = |(id, matched)| FollowerStatus {
+            node: NodeId(id),
+            matched: Index(matched),
+            is_live: false,
         };
-        assert_eq!(warning(CAUGHT_UP_ENTRIES_MAX), None);
-        let warning = warning(CAUGHT_UP_ENTRIES_MAX + 1).unwrap();
-        assert!(warning.starts_with("node 2 is not up to date"), "{warning}");
+        replica.followers = [(2, matched), (3, 0), (4, 0)].map(follower).into();
+        let replies = [leader, status(2, &[]), status(4, &[])];
+        ClusterView::of(replies.map(|status| (status.client_address.clone(), Ok(status))).into())
+    }
+
+    /// Symptom: `kapu status --check` passed just after a restart, while the node lacked 80,000 locks. The stop of the
+    /// next node then stalled all writes. One entry can hold many locks, so no number of missing entries is safe.
+    #[test]
+    fn a_voter_lags_until_it_has_all_entries_that_were_committed_before() {
+        let before = view_with_followers(500, 100);
+        let warning = lagging_nodes(&before, &view_with_followers(600, 499)).unwrap();
+        assert!(warning.starts_with("node 2 lacks"), "{warning}");
+        assert_eq!(lagging_nodes(&before, &view_with_followers(9000, 500)), None);
     }
 
     #[test]

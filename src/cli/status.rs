@@ -13,16 +13,22 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{Output, Report, note, table};
 use crate::cli::view::{ClusterView, NodeView, look};
 use crate::client::Client;
+use crate::clock::{Clock as _, SystemClock};
 use crate::config::LogEngine;
 use crate::limits;
 use crate::status::PartitionStatus;
 use crate::types::NodeId;
 
+/// How long `--check` waits for followers that lack committed entries. It covers two slow syncs of 1 s.
+const CATCH_UP_MAX: Duration = Duration::from_secs(3);
+/// The pause between two status requests during that wait.
+const CATCH_UP_POLL: Duration = Duration::from_millis(100);
+
 /// Arguments of `kapu status`.
 #[derive(Debug, clap::Args)]
 pub struct StatusArgs {
     /// Also exit with 1 if a node does not reply or does not take part in its cluster, unless it is drained; and on
-    /// warnings, for example about a node that is not up to date
+    /// warnings, for example if a node still lacks committed entries after 3s
     #[arg(long)]
     check: bool,
     /// Show each replica of each partition [default: only partitions without a leader]
@@ -37,6 +43,10 @@ pub struct StatusArgs {
 pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: Output) -> Result<Exit, Failure> {
     let view = look(client, timeout).await;
     view.check_replies()?;
+    let (view, lagging) = match args.check {
+        true => await_followers(client, timeout, &view).await,
+        false => (view, None),
+    };
     let page = Page {
         shows_all: args.replicas,
         ..Page::of(&view)
@@ -45,7 +55,7 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
     let mut warnings = node_warnings(&view);
     warnings.extend(view.statuses().find_map(|status| status.pause_warning()));
     warnings.extend(advice::unreached_nodes(&view));
-    warnings.extend(advice::lagging_nodes(&view));
+    warnings.extend(lagging);
     warnings
         .iter()
         .chain(&advice::needed_nodes(&view))
@@ -59,13 +69,27 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
     let missing: Vec<_> = missing.map(|row| row.address.as_str()).collect();
     if args.check && !missing.is_empty() {
         note(format_args!(
-            "check failed: these nodes do not take part: {}",
+            "check failed: these nodes are down or not ready: {}. The table shows why",
             missing.join(", ")
         ));
         return Ok(Exit::No);
     }
     let is_well = view.is_ready() && (!args.check || warnings.is_empty());
     Ok(if is_well { Exit::Yes } else { Exit::No })
+}
+
+/// Under load, followers always lack the latest entries. So this waits a moment until all have what was committed in
+/// the `first` view. Returns the last view, and a warning if they do not.
+async fn await_followers(client: &Client, timeout: Duration, first: &ClusterView) -> (ClusterView, Option<String>) {
+    let (deadline, mut view) = (SystemClock.now() + CATCH_UP_MAX, first.clone());
+    loop {
+        let lagging = advice::lagging_nodes(first, &view);
+        if lagging.is_none() || SystemClock.now() >= deadline {
+            return (view, lagging);
+        }
+        SystemClock.sleep(CATCH_UP_POLL).await;
+        view = look(client, timeout).await;
+    }
 }
 
 fn node_warnings(view: &ClusterView) -> Vec<String> {

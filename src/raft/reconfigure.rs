@@ -130,14 +130,6 @@ pub struct FollowerStatus {
     pub is_live: bool,
 }
 
-impl FollowerStatus {
-    /// Whether it has almost all entries of a log that ends at `last`. Under load, it always lacks the latest ones.
-    #[must_use]
-    pub const fn is_caught_up(&self, last: Index) -> bool {
-        last.0.saturating_sub(self.matched.0) <= limits::CAUGHT_UP_ENTRIES_MAX
-    }
-}
-
 impl Raft {
     /// Makes or starts `change`, which is for `revision` of the cluster map. Returns the index of the appended entry,
     /// or `None` if the members already match the change.

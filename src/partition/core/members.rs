@@ -63,7 +63,8 @@ impl Core {
 
     /// Whether a follower is live and almost up to date.
     fn is_close(&self, follower: &FollowerStatus) -> bool {
-        follower.is_live && follower.is_caught_up(self.raft.log().last().index)
+        let last = self.raft.log().last().index;
+        follower.is_live && follower.matched.0 + limits::CAUGHT_UP_ENTRIES_MAX >= last.0
     }
 
     /// Starts a transfer of leadership to `to`, or to the best candidate. Replies with the next leader.
