@@ -248,6 +248,13 @@ impl Node {
     /// Transfers the leadership of its partitions if possible, stops, and returns when everything is closed.
     pub async fn stop(self) {
         if !self.handle.0.failure.is_set() {
+            let partitions = self.handle.partitions_that_need_this_node();
+            if partitions > 0 {
+                tracing::warn!(
+                    partitions,
+                    "other nodes do not reply, so partitions have no majority without this node. They grant no locks until a node returns"
+                );
+            }
             let timeout = self.handle.0.config.hand_over_timeout();
             hand_over(&self.handle.0.mailboxes, &*self.handle.0.clock, timeout).await;
         }

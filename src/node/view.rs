@@ -9,7 +9,7 @@ use crate::map::ClusterMap;
 use crate::network::describe_unconfirmed;
 use crate::node::NodeHandle;
 use crate::node::handle::Inner;
-use crate::raft::Role;
+use crate::raft::{Membership, Role};
 use crate::status::{Findings, NodeInfo, NodeStatus, PartitionStatus};
 use crate::storage::PeerLife;
 use crate::types::{ClusterId, NodeId, PartitionId, Term, list_nodes};
@@ -131,6 +131,23 @@ impl NodeHandle {
         (0..self.partitions())
             .map(|partition| self.leader(PartitionId(partition)))
             .collect()
+    }
+
+    /// The number of partitions with keys that have no majority without this node, because other voters are not live.
+    /// Partitions with one or two voters always need each of them, and do not count.
+    #[must_use]
+    pub fn partitions_that_need_this_node(&self) -> usize {
+        let own = self.id();
+        let needs_this_node = |members: &Membership| {
+            members.has_vote(own)
+                && members.reached(|node| node != own)
+                && !members.reached(|node| node != own && self.is_live(node))
+        };
+        let replicas = self.status().partitions;
+        replicas
+            .iter()
+            .filter(|replica| needs_this_node(&replica.membership))
+            .count()
     }
 
     /// The latest cluster map that this node has.

@@ -93,6 +93,20 @@ async fn a_leader_stops_with_a_warning_if_no_other_node_takes_over() {
     assert!(!log.contains("the stop took longer"), "{log}");
 }
 
+/// Symptom: the stop of the second of three nodes stalled all partitions, and its log showed a clean stop.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_the_majority_needs_warns_when_it_stops() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.kill(NodeId(3));
+    // After a start, a node counts only those nodes as live that it has heard since then.
+    cluster.kill(NodeId(2));
+    cluster.start_node(NodeId(2));
+    cluster.ready().await;
+    assert_eq!(cluster.terminate(NodeId(2)).await, Some(0));
+    let log = cluster.log(NodeId(2));
+    assert!(log.contains("no majority without this node"), "{log}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_system_partition_is_transferred_by_its_name() {
     let cluster = Cluster::start_with_flags(3, &FOR_A_BUSY_DISK).await;
@@ -119,7 +133,10 @@ async fn a_transfer_to_a_node_that_has_just_ended_fails() {
     let output = cluster.run_kapu(&line).await;
     let said = stderr(&output);
     assert_eq!(output.status.code(), Some(70), "{said}");
-    assert!(said.contains("still waiting"), "{said}");
+    assert!(
+        said.contains(&format!("node {to} does not reply; still waiting")),
+        "{said}"
+    );
     let result = format!("node {to} has not become the leader within 3s");
     assert!(said.contains(&result), "{said}");
     assert_eq!(cluster.leader_of(&lock).await, leader);

@@ -80,7 +80,12 @@ pub async fn transfer(
     };
     let report_delay = async {
         SystemClock.sleep(NOTE_AFTER).await;
-        note("the leader has not changed yet; still waiting (see --timeout)");
+        let is_silent = |to: &NodeId| view.statuses().all(|status| status.node_id != *to);
+        let reason = match to.filter(is_silent) {
+            Some(to) => format!("node {to} does not reply"),
+            None => "the leader has not changed yet".to_owned(),
+        };
+        note(format_args!("{reason}; still waiting (see --timeout)"));
         std::future::pending().await
     };
     let leader = tokio::select! {
