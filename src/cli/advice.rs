@@ -101,16 +101,18 @@ fn low_replication(view: &ClusterView) -> Option<String> {
     ))
 }
 
-/// Names the nodes that reply to this program, but not to the leader of the system partition.
+/// Names the nodes that reply to this program, but not to the leader of one of their partitions.
 pub fn unreached_nodes(view: &ClusterView) -> Option<String> {
-    let (leader, system) = view
-        .leaders()
-        .find(|(_, replica)| Some(replica.partition) == view.system())?;
-    let silent = system.followers.iter().filter(|follower| !follower.is_live);
     let is_up = |node: &NodeId| view.statuses().any(|status| status.node_id == *node);
-    let nodes: Vec<_> = silent.map(|follower| follower.node).filter(is_up).collect();
-    (!nodes.is_empty()).then(|| format!(
-        "node {} runs, but does not reply to node {leader}. If it has just started, wait. Otherwise check its peer address in `kapu node list`, and the firewalls", list_nodes(&nodes)
+    let (leader, nodes) = view.leaders().find_map(|(leader, replica)| {
+        let silent = replica.followers.iter().filter(|follower| !follower.is_live);
+        let nodes: Vec<_> = silent.map(|follower| follower.node).filter(is_up).collect();
+        (!nodes.is_empty()).then_some((leader, nodes))
+    })?;
+    Some(format!(
+        "node {} runs, but does not reply to node {leader}. If it has just started, wait. Otherwise check its peer address in \
+         `kapu node list`, and the firewalls",
+        list_nodes(&nodes)
     ))
 }
 
@@ -277,6 +279,17 @@ mod tests {
         replica.followers = [(2, matched), (3, 0), (4, 0)].map(follower).into();
         let replies = [leader, status(2, &[]), status(4, &[])];
         ClusterView::of(replies.map(|status| (status.client_address.clone(), Ok(status))).into())
+    }
+
+    /// Symptom: `kapu status --check` passed while two of three nodes could not reach each other. The stop of the third
+    /// one, which led the system partition, left all partitions without a leader.
+    #[test]
+    fn a_node_that_the_leader_of_a_lock_partition_does_not_reach_is_named() {
+        let warning = unreached_nodes(&view_with_followers(500, 500)).unwrap();
+        assert!(
+            warning.starts_with("node 2, 4 runs, but does not reply to node 1"),
+            "{warning}"
+        );
     }
 
     /// Symptom: `kapu status --check` passed just after a restart, while the node lacked 80,000 locks. The stop of the

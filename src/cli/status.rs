@@ -1,7 +1,8 @@
 //! `kapu status`: shows all nodes and partitions of a cluster.
 //!
 //! The exit code is 0 if every partition has a leader, 1 if not, and 69 if no node replies. With `--check`, it is 0
-//! only if all nodes take part and there is no warning.
+//! only if all nodes take part, are up to date, and have no warning.
+//! Advice on the placement of replicas does not count.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,8 +28,8 @@ const CATCH_UP_POLL: Duration = Duration::from_millis(100);
 /// Arguments of `kapu status`.
 #[derive(Debug, clap::Args)]
 pub struct StatusArgs {
-    /// Also exit with 1 if a node does not reply or does not take part in its cluster, unless it is drained; and on
-    /// warnings, for example if a node still lacks committed entries after 3s
+    /// Also exit with 1 if a node does not reply or does not take part in its cluster, unless it is drained; if it has
+    /// a warning; or if it still lacks committed entries after 3s
     #[arg(long)]
     check: bool,
     /// Show each replica of each partition [default: only partitions without a leader]
@@ -42,11 +43,11 @@ pub struct StatusArgs {
 /// [`Failure`] if no node replies.
 pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: Output) -> Result<Exit, Failure> {
     let view = look(client, timeout).await;
-    view.check_replies()?;
     let (view, lagging) = match args.check {
         true => await_followers(client, timeout, &view).await,
         false => (view, None),
     };
+    view.check_replies()?;
     let page = Page {
         shows_all: args.replicas,
         ..Page::of(&view)

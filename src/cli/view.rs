@@ -258,15 +258,16 @@ impl ClusterView {
             .flat_map(|status| status.replicas().map(|replica| (status.node_id, replica)))
     }
 
-    /// The node that says that it leads `partition`, in the highest term of all replicas that are not candidates.
+    /// The node that says that it leads `partition`, in the highest term of all leaders and followers.
     #[must_use]
     pub fn leader(&self, partition: PartitionId) -> Option<NodeId> {
         let mine = || {
             self.statuses()
                 .filter_map(|status| Some((status.node_id, status.replica(partition)?)))
         };
-        // A candidate whose disk hangs never sends its requests. If it does, its voters have its term too.
-        let others = mine().filter(|(_, replica)| replica.role != Role::Candidate);
+        // The requests of a candidate may never arrive, if its disk hangs or it is cut off. If they do, its voters
+        // have its term too.
+        let others = mine().filter(|(_, replica)| matches!(replica.role, Role::Leader | Role::Follower));
         let term = others.map(|(_, replica)| replica.term).max()?;
         mine()
             .find(|(_, replica)| replica.role == Role::Leader && replica.term == term)
@@ -459,12 +460,14 @@ pub(super) mod tests {
     /// Cause: a node whose disk hung was asked to take over, and stayed a candidate in a term that it never stored.
     #[test]
     fn the_term_of_a_candidate_alone_does_not_hide_the_leader() {
-        let view = ClusterView::of(vec![
-            said(1, &[(Role::Leader, 4)]),
-            said(2, &[(Role::Follower, 4)]),
-            said(3, &[(Role::Candidate, 5)]),
-        ]);
-        assert_eq!(view.leader(PartitionId(0)), Some(NodeId(1)));
+        for role in [Role::Candidate, Role::PreCandidate] {
+            let view = ClusterView::of(vec![
+                said(1, &[(Role::Leader, 4)]),
+                said(2, &[(Role::Follower, 4)]),
+                said(3, &[(role, 5)]),
+            ]);
+            assert_eq!(view.leader(PartitionId(0)), Some(NodeId(1)), "{role:?}");
+        }
     }
 
     #[test]

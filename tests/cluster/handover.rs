@@ -134,10 +134,10 @@ async fn a_transfer_to_a_node_that_has_just_ended_fails() {
     let said = stderr(&output);
     assert_eq!(output.status.code(), Some(70), "{said}");
     assert!(
-        said.contains(&format!("node {to} does not reply; still waiting")),
+        said.contains(&format!("node {to} does not reply to this command; still waiting")),
         "{said}"
     );
-    let result = format!("node {to} has not become the leader within 3s");
+    let result = format!("node {to} has not confirmed within 3s that it leads");
     assert!(said.contains(&result), "{said}");
     assert_eq!(cluster.leader_of(&lock).await, leader);
 }

@@ -74,7 +74,7 @@ pub async fn transfer(
         let to = administrator.transfer_leader(partition, to).await?;
         match administrator.await_leader(partition, to).await {
             Ok(()) => Ok(to),
-            Err(error) if error.is_retryable() => Err(not_leader_yet(to, timeout)),
+            Err(error) if error.is_retryable() => Err(not_confirmed(to, timeout)),
             Err(error) => Err(error.into()),
         }
     };
@@ -82,7 +82,7 @@ pub async fn transfer(
         SystemClock.sleep(NOTE_AFTER).await;
         let is_silent = |to: &NodeId| view.statuses().all(|status| status.node_id != *to);
         let reason = match to.filter(is_silent) {
-            Some(to) => format!("node {to} does not reply"),
+            Some(to) => format!("node {to} does not reply to this command"),
             None => "the leader has not changed yet".to_owned(),
         };
         note(format_args!("{reason}; still waiting (see --timeout)"));
@@ -100,9 +100,9 @@ pub async fn transfer(
     })
 }
 
-fn not_leader_yet(to: NodeId, timeout: Duration) -> Failure {
+fn not_confirmed(to: NodeId, timeout: Duration) -> Failure {
     let message = format!(
-        "node {to} has not become the leader within {}. `kapu partition list` shows the leader, and `kapu node list` shows whether \
+        "node {to} has not confirmed within {} that it leads. `kapu partition list` shows the leader, and `kapu node list` shows whether \
          node {to} replies and is up to date",
         format_duration(timeout)
     );
