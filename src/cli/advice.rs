@@ -10,7 +10,7 @@ use crate::types::{NodeId, list_nodes};
 
 /// Names the nodes without a reply that partitions need to elect a leader.
 pub fn needed_nodes(view: &ClusterView) -> Option<String> {
-    let is_down = |info: &NodeInfo| view.statuses().all(|status| status.node_id != info.node);
+    let is_down = |info: &NodeInfo| !view.has_replied(info.node);
     let lacks_system = view.lacks_system_leader();
     let votes_on_map = |node| {
         view.statuses()
@@ -103,7 +103,7 @@ fn low_replication(view: &ClusterView) -> Option<String> {
 
 /// Names the nodes that reply to this program, but not to the leader of one of their partitions.
 pub fn unreached_nodes(view: &ClusterView) -> Option<String> {
-    let is_up = |node: &NodeId| view.statuses().any(|status| status.node_id == *node);
+    let is_up = |node: &NodeId| view.has_replied(*node);
     let (leader, nodes) = view.leaders().find_map(|(leader, replica)| {
         let silent = replica.followers.iter().filter(|follower| !follower.is_live);
         let nodes: Vec<_> = silent.map(|follower| follower.node).filter(is_up).collect();
@@ -131,7 +131,7 @@ pub fn lagging_nodes(before: &ClusterView, now: &ClusterView) -> Option<String> 
         };
         nodes.extend(replica.followers.iter().filter(lags).map(|follower| follower.node));
     }
-    nodes.retain(|node| now.statuses().any(|status| status.node_id == *node));
+    nodes.retain(|node| now.has_replied(*node));
     (!nodes.is_empty()).then(|| {
         format!(
             "node {} lacks committed entries; do not stop another node yet. `kapu node list` shows how many",
@@ -146,7 +146,7 @@ pub fn lacks_memory(view: &ClusterView, node: NodeId) -> Option<String> {
     let mut zones: BTreeMap<_, _> = takers.map(|info| (info.node, &info.zone)).collect();
     zones.remove(&node)?;
     let own = view.statuses().find(|status| status.node_id == node)?;
-    zones.retain(|id, _| view.statuses().any(|status| status.node_id == *id));
+    zones.retain(|id, _| view.has_replied(*id));
     let (count, replication) = (zones.len() as u64, u64::from(own.replication));
     let zone_count = BTreeSet::from_iter(zones.values()).len() as u64;
     let bytes: u64 = view.leaders().map(|(_, replica)| replica.state_bytes).sum();

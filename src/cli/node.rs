@@ -399,7 +399,7 @@ impl NodeList {
                     node: info.node.0,
                     peer_address: info.peer_address.clone(),
                     priority: info.priority,
-                    live: view.statuses().any(|status| status.node_id == info.node),
+                    live: view.has_replied(info.node),
                     ..NodeRow::default()
                 });
             }

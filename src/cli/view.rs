@@ -238,6 +238,12 @@ impl ClusterView {
         self.nodes.iter().filter_map(|view| view.state.as_ref().ok())
     }
 
+    /// Whether `node` has replied.
+    #[must_use]
+    pub fn has_replied(&self, node: NodeId) -> bool {
+        self.statuses().any(|status| status.node_id == node)
+    }
+
     /// All partitions of locks, in order.
     #[must_use]
     pub fn partitions(&self) -> BTreeSet<PartitionId> {

@@ -80,8 +80,7 @@ pub async fn transfer(
     };
     let report_delay = async {
         SystemClock.sleep(NOTE_AFTER).await;
-        let is_silent = |to: &NodeId| view.statuses().all(|status| status.node_id != *to);
-        let reason = match to.filter(is_silent) {
+        let reason = match to.filter(|to| !view.has_replied(*to)) {
             Some(to) => format!("node {to} does not reply to this command"),
             None => "the leader has not changed yet".to_owned(),
         };
