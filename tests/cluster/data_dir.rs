@@ -28,12 +28,10 @@ impl Single {
         }
     }
 
-    /// A node whose data directory was used before. The node is stopped.
+    /// A stopped node whose data directory belongs to a cluster.
     async fn used() -> Self {
         let single = Self::new();
-        let mut node = single.start().await;
-        node.signal(Signal::TERM);
-        assert_eq!(node.exit().await.code(), Some(0));
+        single.cluster_id(&[]).await;
         single
     }
 
@@ -57,7 +55,7 @@ impl Single {
         command
     }
 
-    /// Starts the node and waits until it listens.
+    /// Starts the node and waits until it listens. A new node founds its cluster only after that.
     async fn start(&self) -> Process {
         let log = self.directory.path().join("stdout");
         let file = File::create(&log).expect("a file in a temporary directory");
