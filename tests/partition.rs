@@ -5,6 +5,8 @@
 mod bench_top;
 #[path = "partition/stop.rs"]
 mod stop;
+#[path = "partition/vacate.rs"]
+mod vacate;
 
 use std::time::Duration;
 
