@@ -4,6 +4,7 @@
 //! that lost all unsynced writes.
 
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use kapu::env::Env;
@@ -16,6 +17,7 @@ use super::Cluster;
 use crate::evidence::{DurableReplica, Voters};
 use crate::world::clock::SimClock;
 use crate::world::disk::DiskState;
+use crate::world::spawn::words;
 
 impl Cluster {
     /// The durable state of every partition on every disk. If a disk cannot be read and was not damaged, that is a
@@ -50,7 +52,7 @@ impl Cluster {
         self.open_copy(node, &self.disk_state(node).durable_copy(), storage::Options::default())
     }
 
-    /// Opens a copy of the disk of `node`.
+    /// Opens a copy of the disk of `node`. A panic is a failure of that node: it must not end the run without a report.
     pub(super) fn open_copy(
         &self,
         node: u64,
@@ -66,7 +68,12 @@ impl Cluster {
             event_loops: 1,
             seed: 0,
         };
-        storage::open_with(&env, &self.identity(node), Arc::new(|_| {}), options)
+        let open = || storage::open_with(&env, &self.identity(node), Arc::new(|_| {}), options);
+        catch_unwind(AssertUnwindSafe(open)).unwrap_or_else(|panic| {
+            let (file, reason) = ("the data directory".to_owned(), words(&*panic));
+            self.report_failure(node, format!("kapu panics when it opens this disk: {reason}"));
+            Err(storage::StorageError::Io { file, reason })
+        })
     }
 
     fn read_disk(&self, node: u64) -> Result<Vec<DurableReplica>, storage::StorageError> {

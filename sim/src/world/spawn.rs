@@ -96,7 +96,8 @@ impl Future for Guarded {
     }
 }
 
-fn words(panic: &(dyn Any + Send)) -> String {
+/// The message of a panic.
+pub(crate) fn words(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(ToString::to_string);
     text.or_else(|| panic.downcast_ref::<String>().cloned())
         .unwrap_or_else(|| "a panic without words".to_owned())
