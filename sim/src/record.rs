@@ -53,8 +53,8 @@ pub struct Seen {
     pub snapshots: u64,
     /// Installed snapshots that replaced a longer, conflicting log.
     pub snapshots_over_longer_logs: u64,
-    /// Heartbeats of single partitions.
-    pub heartbeats: u64,
+    /// Messages of single partitions, which are all but the heartbeats of nodes.
+    pub partition_messages: u64,
     /// Replicas that have deleted their state.
     pub vacated: u64,
     /// Those of them that have got it back.
@@ -166,7 +166,7 @@ impl Recorder {
             for claim in claims(partition.0, message) {
                 state.note_claim(node, boot, claim);
             }
-            state.seen.heartbeats += u64::from(matches!(message.body, Body::Heartbeat { .. }));
+            state.seen.partition_messages += u64::from(!matches!(message.body, Body::NodeHeartbeat(_)));
             if let Body::PreVote { .. } = message.body {
                 let (term, syncs) = (message.term.0, disk.done().syncs);
                 state.observations.push(Observation {

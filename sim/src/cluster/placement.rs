@@ -95,7 +95,7 @@ impl Cluster {
         self.end_drains().await;
         let has_lost = !self.register(|register| register.lost_members()).is_empty();
         if !has_lost && self.0.options.slow_syncs_ms.is_none() && !self.falls_asleep(timeout).await {
-            self.report_failure(0, "idle partitions still send heartbeats of their own");
+            self.report_failure(0, "idle partitions still send messages of their own");
         }
         let misplaced = || {
             let map = self.map();
@@ -122,9 +122,9 @@ impl Cluster {
     async fn falls_asleep(&self, timeout: Duration) -> bool {
         let pause = Duration::from_millis(2 * self.0.options.election_ms);
         for _ in 0..timeout.as_millis() / pause.as_millis() {
-            let before = self.recorder().seen().heartbeats;
+            let before = self.recorder().seen().partition_messages;
             true_sleep(pause).await;
-            if self.recorder().seen().heartbeats == before {
+            if self.recorder().seen().partition_messages == before {
                 return true;
             }
         }
