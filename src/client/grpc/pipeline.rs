@@ -14,8 +14,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
-use tokio_stream::Stream;
-use tonic::Streaming;
+use tokio::task::coop;
+use tokio_stream::{Stream, StreamExt as _};
+use tonic::Status;
 
 use super::Listeners;
 use crate::client::CallOptions;
@@ -222,9 +223,16 @@ impl Stream for Outgoing {
 
 impl Calls {
     /// Reads replies and notices until the stream breaks, then fails all waiting calls.
-    pub async fn read(self: Arc<Self>, mut replies: Streaming<pb::PipelineReply>, listeners: Arc<Listeners>) {
+    pub async fn read(
+        self: Arc<Self>,
+        mut replies: impl Stream<Item = Result<pb::PipelineReply, Status>> + Unpin,
+        listeners: Arc<Listeners>,
+    ) {
         let reason = loop {
-            match replies.message().await {
+            // tonic decodes thousands of buffered replies without a pause. With pauses, the first callers send their
+            // next requests in between, so the node works at the same time as this client.
+            coop::consume_budget().await;
+            match replies.try_next().await {
                 Ok(Some(reply)) => match wire::decode_forced_release(&reply) {
                     Some(release) => listeners.tell(&release),
                     None => self.answered(reply),
@@ -296,7 +304,7 @@ impl Calls {
 
 #[cfg(test)]
 mod tests {
-    use tokio_stream::StreamExt;
+    use std::pin::pin;
 
     use super::*;
     use crate::clock::SystemClock;
@@ -331,5 +339,34 @@ mod tests {
         assert_eq!(outgoing.next().await.unwrap().id, second_id);
         assert_eq!(second.give_up(), Sent::Yes);
         assert_eq!(outgoing.next().await.unwrap().id, third_id);
+    }
+
+    /// Replies that never make their reader wait, like those in the buffer of a connection.
+    struct Buffered(std::vec::IntoIter<pb::PipelineReply>);
+
+    impl Stream for Buffered {
+        type Item = Result<pb::PipelineReply, Status>;
+
+        fn poll_next(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+            Poll::Ready(self.0.next().map(Ok))
+        }
+    }
+
+    /// Symptom: with 1,024 workers, the client and the leader took turns, and each was idle while the other worked.
+    #[tokio::test]
+    async fn the_first_caller_continues_before_all_buffered_replies_are_read() {
+        let calls = Arc::<Calls>::default();
+        let mut waiting: Vec<_> = (0..1024).map(|_| Calls::register(&calls).unwrap()).collect();
+        let reply = |call: &Call| wire::encode_reply(call.id, &Ok(Outcome::Unlocked));
+        let replies: Vec<_> = waiting.iter().map(reply).collect();
+        let reader = Arc::clone(&calls).read(Buffered(replies.into_iter()), Arc::default());
+        let mut reader = pin!(reader);
+        tokio::select! {
+            biased;
+            answer = waiting[0].answer() => assert_eq!(answer, Ok(Ok(Outcome::Unlocked))),
+            () = &mut reader => panic!("all replies were read at once"),
+        }
+        reader.await;
+        assert_eq!(waiting[1023].answer().await, Ok(Ok(Outcome::Unlocked)));
     }
 }
