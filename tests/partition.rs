@@ -3,6 +3,8 @@
 
 #[path = "partition/bench_top.rs"]
 mod bench_top;
+#[path = "partition/flush.rs"]
+mod flush;
 #[path = "partition/stop.rs"]
 mod stop;
 #[path = "partition/vacate.rs"]
@@ -579,7 +581,9 @@ fn a_leader_without_the_committed_entries_stops_the_partition() {
         round: 0,
     };
     follower.step(bench_top::node(3), Term(2), body);
-    let Some(Failure::Conflict(_, conflict)) = follower.flush_core().failure else {
+    let effects = follower.flush_core();
+    assert_eq!(effects.persist, [], "the disk must stay as it is, also its term");
+    let Some(Failure::Conflict(_, conflict)) = effects.failure else {
         panic!("the committed entry was replaced")
     };
     let terms = (conflict.index, conflict.here, conflict.there);

@@ -13,7 +13,7 @@ use crate::env::Spawn;
 use crate::events::{Feed, NodeEvent};
 use crate::hlc::SharedHybridClock;
 use crate::metrics::Metrics;
-use crate::partition::core::{AppliedEntry, Core, Effects, Members};
+use crate::partition::core::{AppliedEntry, Core, Effects, Flush, Members};
 use crate::partition::event::Event;
 use crate::partition::event_loop::SharedEffects;
 use crate::partition::failure::Failure;
@@ -83,6 +83,13 @@ pub type OnMembers = Arc<dyn Fn(PartitionId, Members) + Send + Sync>;
 
 /// The latest status of a partition.
 pub type StatusCell = Arc<Mutex<PartitionStatus>>;
+
+/// A turn that has begun.
+pub(super) struct Turn {
+    flush: Flush,
+    /// The partition stops after it.
+    is_last: bool,
+}
 
 /// One running partition.
 pub struct Actor {
@@ -171,21 +178,28 @@ impl Actor {
         !self.events.is_empty()
     }
 
-    /// Processes the waiting events, and adds to `flush` what all partitions of the loop do together. Breaks if the
-    /// partition stops.
-    pub(super) fn turn(&mut self, now: Now, flush: &mut SharedEffects) -> ControlFlow<()> {
-        let stop = self.events.iter().any(|event| matches!(event, Event::Stop));
+    /// Processes the waiting events, and adds the write that they need to `writes`.
+    pub(super) fn begin_turn(&mut self, now: Now, writes: &mut Vec<LogWrite>) -> Turn {
+        let is_last = self.events.iter().any(|event| matches!(event, Event::Stop));
         self.core.set_subscribed(self.shared.feed.has_subscribers());
         self.events.drain(..).for_each(|event| self.core.handle(event));
-        let effects = self.core.flush(now);
-        match self.carry_out(effects, flush) {
-            ControlFlow::Continue(()) if !stop => ControlFlow::Continue(()),
+        let (persist, flush) = self.core.begin_flush(now);
+        writes.extend(persist.map(|persist| self.log_write(persist)));
+        Turn { flush, is_last }
+    }
+
+    /// Applies the committed entries, and adds to `together` what all partitions of the loop do together. Breaks if the
+    /// partition stops.
+    pub(super) fn end_turn(&mut self, turn: Turn, together: &mut SharedEffects) -> ControlFlow<()> {
+        let effects = self.core.end_flush(turn.flush);
+        match self.carry_out(effects, together) {
+            ControlFlow::Continue(()) if !turn.is_last => ControlFlow::Continue(()),
             _ => ControlFlow::Break(()),
         }
     }
 
     /// Executes the effects of the core. Breaks if the partition must stop.
-    fn carry_out(&mut self, effects: Effects, flush: &mut SharedEffects) -> ControlFlow<()> {
+    fn carry_out(&mut self, effects: Effects, together: &mut SharedEffects) -> ControlFlow<()> {
         let Effects {
             persist,
             send,
@@ -219,13 +233,13 @@ impl Actor {
             let _ = self.shared.hybrid.observe(stamped);
         }
         let partition = self.partition;
-        flush
+        together
             .writes
             .extend(persist.into_iter().map(|persist| self.log_write(persist)));
-        flush
+        together
             .messages
             .extend(send.into_iter().map(|message| (partition, message)));
-        flush.compact.extend(compact.map(|through| (partition, through)));
+        together.compact.extend(compact.map(|through| (partition, through)));
         if let Some((mark, rows)) = save {
             let (mailbox, saved) = (self.mailbox.clone(), mark.clone());
             let done = Box::new(move || mailbox.push(Event::StateSaved(saved)));

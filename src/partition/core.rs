@@ -1,9 +1,10 @@
 //! The decisions of a partition: combines Raft, the state machine and the waiting callers in one synchronous struct.
 //!
-//! Each event is passed to [`Core::handle`]; [`Core::flush`] then returns the effects of all events since the last
-//! flush. The core does no I/O, and the time is an argument.
+//! Each event is passed to [`Core::handle`]; [`Core::begin_flush`] and [`Core::end_flush`] then return the effects of
+//! all events since the last flush. The core does no I/O, and the time is an argument.
 
 mod applying;
+mod flushing;
 mod follow;
 mod invariants;
 mod keeping;
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+pub use self::flushing::{AppliedEntry, Effects, Flush};
 use self::follow::Following;
 use self::keeping::Checkpoints;
 use self::members::Balance;
@@ -25,62 +27,17 @@ pub use self::members::Members;
 use crate::config::Keeping;
 use crate::hlc::Hlc;
 use crate::limits;
-use crate::machine::{Outbox, Row, StateMachine};
+use crate::machine::{Outbox, StateMachine};
 use crate::partition::event::{Event, Reply};
-use crate::partition::failure::Failure;
-use crate::partition::log_clock::{LogClock, Now, Passed};
-use crate::partition::observer::Applied;
+use crate::partition::log_clock::{LogClock, Passed};
 use crate::partition::pending::{Asked, Pending, Question};
 use crate::partition::room::{Share, StateBytes};
-use crate::partition::snapshots::{self, Snapshots, Step};
+use crate::partition::snapshots::Snapshots;
 use crate::partition::watches::Watches;
-use crate::raft::{Body, FollowerStatus, Message, Persist, Position, Raft, Ready, Role};
+use crate::raft::{Body, FollowerStatus, Message, Position, Raft, Role};
 use crate::status::PartitionStatus;
 use crate::storage::StateMark;
 use crate::types::{Index, LogTime, NodeId, PartitionId};
-
-/// The effects of a batch of events, to be executed by the actor.
-#[derive(Default)]
-pub struct Effects {
-    /// Writes to the log, in order.
-    pub persist: Vec<Persist>,
-    /// Messages to peers.
-    pub send: Vec<Message>,
-    /// Rows to save.
-    pub save: Option<(StateMark, Vec<Row>)>,
-    /// The log entries up to here may be removed.
-    pub compact: Option<Position>,
-    /// Steps for snapshots, in order.
-    pub snapshots: Vec<Step>,
-    /// The received snapshot that must replace the durable state.
-    pub install: Option<StateMark>,
-    /// The current memberships, if they have changed.
-    pub members: Option<Members>,
-    /// The latest hybrid time of an entry that was created here, to advance the node's clock.
-    pub stamped: Option<Hlc>,
-    /// The applied entries, for the observer.
-    pub applied: Vec<Applied>,
-    /// The applied entries with commands, for event subscribers.
-    pub entries: Vec<AppliedEntry>,
-    /// A snapshot was installed, with the state up to this entry.
-    pub installed: Option<Index>,
-    /// The role, the term or the leader has changed.
-    pub role_changed: bool,
-    /// The node must stop, or its state would differ from other replicas.
-    pub failure: Option<Failure>,
-}
-
-/// An applied entry with commands.
-pub struct AppliedEntry {
-    /// Its position.
-    pub position: Position,
-    /// The log time of its commands.
-    pub log_time: LogTime,
-    /// The hybrid time at which its leader created it.
-    pub hlc: Option<Hlc>,
-    /// Its commands.
-    pub commands: Arc<[Bytes]>,
-}
 
 /// One replica of a partition.
 ///
@@ -329,132 +286,6 @@ impl Core {
         if let Some(done) = self.hand_over.take() {
             done();
         }
-    }
-
-    /// Returns the effects of all events since the last flush, at the time `now`.
-    pub fn flush(&mut self, now: Now) -> Effects {
-        let mut effects = Effects::default();
-        if self.began.is_none() {
-            self.began = Some(now.monotonic);
-            self.passed = Passed::since(now.monotonic);
-        }
-        self.expire_callers(now);
-        self.propose_commands(now);
-        self.stamp_for_new_voter(now);
-        self.begin_reads(now);
-        self.answer_removal_checks(now);
-        self.drain_raft(now, &mut effects);
-        if self.bring_time_forward(now) {
-            self.drain_raft(now, &mut effects);
-        }
-        if effects.failure.is_some() {
-            return effects;
-        }
-        self.answer_reads(now);
-        self.share.set(self.machine.bytes() + self.pending.growth());
-        if !self.snapshots.is_installing() {
-            self.save_state(&mut effects);
-            self.compact(&mut effects);
-            self.begin_install(&mut effects);
-        }
-        self.carry_snapshots(&mut effects);
-        effects.members = self.changed_members();
-        effects.stamped = self.clock.and_then(|clock| clock.stamped());
-        self.check();
-        effects
-    }
-
-    fn carry_snapshots(&mut self, effects: &mut Effects) {
-        if std::mem::take(&mut self.installed_now) && self.raft.has_state() {
-            effects.installed = Some(self.applied.index);
-            effects
-                .applied
-                .extend(self.has_observer.then(|| self.applied_now(self.hlc, true)));
-        }
-        effects.snapshots.append(&mut self.snapshots.steps);
-        let raft = &self.raft;
-        let messages = self.snapshots.send.drain(..);
-        effects
-            .send
-            .extend(messages.map(|(to, body)| snapshots::message(raft, to, body)));
-    }
-
-    fn drain_raft(&mut self, now: Now, effects: &mut Effects) {
-        loop {
-            let ready = self.raft.ready();
-            if ready.is_empty() || effects.failure.is_some() {
-                return;
-            }
-            self.take_ready(ready, now, effects);
-        }
-    }
-
-    fn take_ready(&mut self, ready: Ready, now: Now, effects: &mut Effects) {
-        let Ready {
-            persist,
-            mut send,
-            apply,
-            role_change,
-            reads_confirmed,
-            reads_failed,
-            behind,
-            offered,
-            conflict,
-        } = ready;
-        if let Some(conflict) = conflict {
-            effects.failure = Some(Failure::Conflict(self.partition, conflict));
-            return;
-        }
-        if let Some(persist) = &persist {
-            self.note_replaced(persist);
-            if persist.entries.iter().any(applying::has_stamp) {
-                self.stamp_arrived = now.monotonic;
-            }
-        }
-        effects.persist.extend(persist);
-        effects.send.append(&mut send);
-        self.snapshots.offer(behind, &mut self.raft);
-        if let Some((from, at)) = offered {
-            self.snapshots.offered(from, at);
-        }
-        if role_change.is_some() {
-            effects.role_changed = true;
-            self.change_role();
-        }
-        for entry in apply {
-            let hlc = match self.apply(&entry, now, &mut effects.entries) {
-                Ok(hlc) => hlc,
-                Err(reason) => {
-                    effects.failure = Some(Failure::Unreadable(reason));
-                    return;
-                }
-            };
-            effects
-                .applied
-                .extend(self.has_observer.then(|| self.applied_now(hlc, false)));
-        }
-        let passed = self.passed.log_time(self.log_time, now.monotonic);
-        if self.clock.is_none() && self.raft.may_serve() {
-            self.clock = Some(LogClock::start(passed, self.hlc, now.monotonic));
-            self.watches.lead(now.monotonic + self.keeping.events_for);
-            self.open_state(now);
-            self.anchor_time(now);
-        }
-        reads_confirmed.into_iter().for_each(|read| self.pending.confirm(read));
-        for context in reads_failed {
-            let refusal = self.not_leader();
-            self.pending.fail_read(context, &refusal.into());
-        }
-    }
-
-    /// Updates `recovered` if this write replaces entries that were on the disk at the start.
-    fn note_replaced(&mut self, persist: &Persist) {
-        let kept = match (persist.reset, persist.entries.first()) {
-            (Some(_), _) => Index(0),
-            (None, Some(first)) => first.index.prev(),
-            (None, None) => return,
-        };
-        self.recovered = self.recovered.min(kept);
     }
 
     fn change_role(&mut self) {

@@ -2,13 +2,14 @@
 //!
 //! In each iteration it takes all waiting events, passes them to their partitions, and then makes one write to the log
 //! and one to the peers for all of them. Therefore, a loop with many partitions needs no more syncs, frames and
-//! wake-ups than a loop with one. The loop awaits only its queue and never blocks.
+//! wake-ups than a loop with one. The partitions apply their committed entries while the disk writes. The loop awaits
+//! only its queue and never blocks.
 
 use std::sync::Arc;
 
 use crate::config::NodeConfig;
 use crate::metrics::seconds;
-use crate::partition::actor::{Actor, OnFailure, Shared};
+use crate::partition::actor::{Actor, OnFailure, Shared, Turn};
 use crate::partition::event::Event;
 use crate::partition::failure::Failure;
 use crate::partition::mailbox::{Inbox, Letter};
@@ -23,6 +24,7 @@ const EVENTS_MAX: usize = 4096;
 /// The effects of all partitions in one iteration. The loop executes them together.
 #[derive(Default)]
 pub(super) struct SharedEffects {
+    /// The rare writes that are only known after entries were applied, such as a new stamp of log time.
     pub writes: Vec<LogWrite>,
     pub messages: Vec<(PartitionId, Message)>,
     /// The log entries up to these positions may be removed.
@@ -48,6 +50,8 @@ pub struct EventLoop {
     actors: Vec<Option<Actor>>,
     /// The partitions with events in this iteration.
     ready: Vec<usize>,
+    /// The same partitions, while their turns have begun.
+    turns: Vec<(usize, Turn)>,
     /// The partitions that get ticks.
     awake: Vec<usize>,
     sleepers: Sleepers,
@@ -69,6 +73,7 @@ impl EventLoop {
             ),
             actors: actors.into_iter().map(Some).collect(),
             ready: Vec::new(),
+            turns: Vec::new(),
             shared,
         }
     }
@@ -79,26 +84,38 @@ impl EventLoop {
         let mut letters = Vec::new();
         while self.actors.iter().any(Option::is_some) && self.inbox.take(&mut letters, EVENTS_MAX).await > 0 {
             letters.drain(..).for_each(|letter| self.dispatch(letter));
-            // One reading for all partitions. It comes after the events, so no lease begins before its request.
-            let now = self.shared.now();
-            let mut flush = SharedEffects::default();
-            for slot in self.ready.drain(..) {
-                self.actors[slot].take_if(|actor| {
-                    watch.0 = actor.partition();
-                    let has_stopped = actor.turn(now, &mut flush).is_break();
-                    self.sleepers.update(
-                        slot,
-                        if has_stopped {
-                            Summary::default()
-                        } else {
-                            actor.summary()
-                        },
-                    );
-                    has_stopped
-                });
-            }
-            self.carry_out(flush);
+            self.begin_turns(&mut watch);
+            self.end_turns(&mut watch);
         }
+    }
+
+    /// Lets the partitions process their events, and starts the write to the log.
+    fn begin_turns(&mut self, watch: &mut PanicWatch) {
+        // One reading for all partitions. It comes after the events, so no lease begins before its request.
+        let now = self.shared.now();
+        let mut writes = Vec::new();
+        for slot in self.ready.drain(..) {
+            let Some(actor) = &mut self.actors[slot] else { continue };
+            watch.0 = actor.partition();
+            self.turns.push((slot, actor.begin_turn(now, &mut writes)));
+        }
+        self.write(writes);
+    }
+
+    /// Lets the partitions apply their committed entries, and executes their other effects.
+    fn end_turns(&mut self, watch: &mut PanicWatch) {
+        let mut together = SharedEffects::default();
+        for (slot, turn) in self.turns.drain(..) {
+            let actor = self.actors[slot].as_mut().expect("a partition stops only here");
+            watch.0 = actor.partition();
+            if actor.end_turn(turn, &mut together).is_continue() {
+                self.sleepers.update(slot, actor.summary());
+            } else {
+                self.sleepers.update(slot, Summary::default());
+                self.actors[slot] = None;
+            }
+        }
+        self.carry_out(together);
     }
 
     /// Passes a letter to its partition. If the partition has stopped, the letter is dropped.
@@ -146,7 +163,7 @@ impl EventLoop {
         }
     }
 
-    /// Writes complete in order, so the last one of an iteration times them all.
+    /// Writes complete in order, so the last one of a group times them all.
     fn timed(&self, write: LogWrite) -> LogWrite {
         let Some(metrics) = self.shared.metrics.clone() else {
             return write;
@@ -161,16 +178,20 @@ impl EventLoop {
         LogWrite { done, ..write }
     }
 
-    fn carry_out(&self, flush: SharedEffects) {
-        let SharedEffects {
-            mut writes,
-            messages,
-            compact,
-        } = flush;
+    fn write(&self, mut writes: Vec<LogWrite>) {
         if let Some(last) = writes.pop() {
             writes.push(self.timed(last));
             self.shared.log.write(writes);
         }
+    }
+
+    fn carry_out(&self, together: SharedEffects) {
+        let SharedEffects {
+            writes,
+            messages,
+            compact,
+        } = together;
+        self.write(writes);
         if !messages.is_empty() {
             self.shared.outbound.send(messages);
         }

@@ -5,9 +5,9 @@
 //! [`event_loop`] for each core runs the actors. A partition does not interpret the commands of its state machine.
 //!
 //! # The path of a command
-//! `Event::Propose` adds the command to a batch. [`Core::flush`] stamps the batch with log time and proposes it as one
-//! entry. Raft persists the entry and sends it to the followers. When the entry is committed and durable on this node,
-//! it is applied, and each caller gets the outcome of its command.
+//! `Event::Propose` adds the command to a batch. [`Core::begin_flush`] stamps the batch with log time and proposes it
+//! as one entry. Raft persists the entry and sends it to the followers. When the entry is committed and durable on this
+//! node, [`Core::end_flush`] applies it, and each caller gets the outcome of its command.
 //!
 //! # Snapshots
 //! A follower that needs compacted log entries receives the saved rows instead: [`snapshots`].
@@ -31,7 +31,7 @@ pub mod snapshots;
 pub mod watches;
 
 pub use actor::{Actor, Outbound, Shared};
-pub use core::{AppliedEntry, Core, Effects, Members};
+pub use core::{AppliedEntry, Core, Effects, Flush, Members};
 pub use event::{AdminCallback, AdminRefusal, Event, Reply};
 pub use event_loop::EventLoop;
 pub use failure::Failure;

@@ -11,7 +11,7 @@ use kapu::hlc::{Hlc, HybridClock};
 use kapu::machine::{self, Outbox, RestoreError, Row, StateMachine, Ticket};
 use kapu::map::{Assignment, MapNode, Placement};
 use kapu::partition::snapshots::{Finished, Step};
-use kapu::partition::{AdminRefusal, Applied, AppliedEntry, Core, Effects, Event, Now, Reply};
+use kapu::partition::{AdminRefusal, Applied, AppliedEntry, Core, Effects, Event, Flush, Now, Reply};
 use kapu::raft::{
     Body, Config, DurableLog, Entry, EntryReader, HardState, Member, Membership, Message, Persist, Position, Raft,
     Role, SnapshotEnd, SnapshotRows,
@@ -537,12 +537,18 @@ impl Bench {
         self.core.handle(Event::Persisted(persist.id));
     }
 
-    pub fn flush_core(&mut self) -> Effects {
-        let now = Now {
+    pub fn begin_flush(&mut self) -> (Option<Persist>, Flush) {
+        self.core.begin_flush(Now {
             monotonic: self.now,
             hybrid: self.hybrid.now(self.wall),
-        };
-        let mut effects = self.core.flush(now);
+        })
+    }
+
+    /// Both steps of a flush. The effects contain all its writes.
+    pub fn flush_core(&mut self) -> Effects {
+        let (write, flush) = self.begin_flush();
+        let mut effects = self.core.end_flush(flush);
+        effects.persist.splice(..0, write);
         self.stamps
             .extend(effects.applied.iter().filter_map(|applied: &Applied| applied.hlc));
         self.told.append(&mut effects.entries);

@@ -1,0 +1,25 @@
+//! The two steps of a flush.
+
+use kapu::partition::Event;
+
+use crate::bench_top::{node, replicas};
+
+/// Symptom: under load, the disk of a follower was idle while the follower applied the previous entry.
+#[test]
+fn a_follower_starts_its_write_before_it_applies_the_previous_entry() {
+    let mut group = replicas();
+    group.elect(0);
+    group.node(0).propose("first");
+    group.settle();
+    let leader = group.node(0);
+    leader.propose("second");
+    leader.flush();
+    let append = leader.sent.drain(..).find(|message| message.to == node(2)).unwrap();
+
+    let follower = group.node(1);
+    follower.core.handle(Event::Message(append));
+    let (write, flush) = follower.begin_flush();
+    assert_eq!((write.unwrap().entries.len(), follower.replayed()), (1, 0));
+    let effects = follower.core.end_flush(flush);
+    assert_eq!((effects.persist, follower.replayed()), (vec![], 1));
+}
