@@ -581,8 +581,13 @@ fn a_leader_without_the_committed_entries_stops_the_partition() {
         round: 0,
     };
     follower.step(bench_top::node(3), Term(2), body);
-    let effects = follower.flush_core();
-    assert_eq!(effects.persist, [], "the disk must stay as it is, also its term");
+    let (write, flush) = follower.begin_flush();
+    let effects = follower.core.end_flush(flush);
+    assert_eq!(
+        (write, effects.late_writes),
+        (None, vec![]),
+        "the disk must stay as it is, also its term"
+    );
     let Some(Failure::Conflict(_, conflict)) = effects.failure else {
         panic!("the committed entry was replaced")
     };

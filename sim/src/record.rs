@@ -53,7 +53,7 @@ pub struct Seen {
     pub snapshots: u64,
     /// Installed snapshots that replaced a longer, conflicting log.
     pub snapshots_over_longer_logs: u64,
-    /// Messages of single partitions, which are all but the heartbeats of nodes.
+    /// All messages except the heartbeats of nodes.
     pub partition_messages: u64,
     /// Replicas that have deleted their state.
     pub vacated: u64,

@@ -188,8 +188,8 @@ impl Actor {
         Turn { flush, is_last }
     }
 
-    /// Applies the committed entries, and adds to `together` what all partitions of the loop do together. Breaks if the
-    /// partition stops.
+    /// Applies the committed entries, and leaves messages, late writes and compactions in `together`, for the loop.
+    /// Breaks if the partition stops.
     pub(super) fn end_turn(&mut self, turn: Turn, together: &mut SharedEffects) -> ControlFlow<()> {
         let effects = self.core.end_flush(turn.flush);
         match self.carry_out(effects, together) {
@@ -201,7 +201,7 @@ impl Actor {
     /// Executes the effects of the core. Breaks if the partition must stop.
     fn carry_out(&mut self, effects: Effects, together: &mut SharedEffects) -> ControlFlow<()> {
         let Effects {
-            persist,
+            late_writes,
             send,
             save,
             compact,
@@ -234,8 +234,8 @@ impl Actor {
         }
         let partition = self.partition;
         together
-            .writes
-            .extend(persist.into_iter().map(|persist| self.log_write(persist)));
+            .late_writes
+            .extend(late_writes.into_iter().map(|persist| self.log_write(persist)));
         together
             .messages
             .extend(send.into_iter().map(|message| (partition, message)));

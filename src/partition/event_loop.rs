@@ -1,9 +1,9 @@
 //! The event loop of one worker thread, which runs a part of the partitions.
 //!
-//! In each iteration it takes all waiting events, passes them to their partitions, and then makes one write to the log
-//! and one to the peers for all of them. Therefore, a loop with many partitions needs no more syncs, frames and
-//! wake-ups than a loop with one. The partitions apply their committed entries while the disk writes. The loop awaits
-//! only its queue and never blocks.
+//! In each iteration it passes all waiting events to their partitions, and starts one write to the log for all of them.
+//! While the disk writes, they apply their committed entries, which rarely needs a second write. Then it sends one
+//! frame to each peer. Therefore, the number of syncs, frames and wake-ups does not grow with the number of partitions.
+//! The loop awaits only its queue and never blocks.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ const EVENTS_MAX: usize = 4096;
 #[derive(Default)]
 pub(super) struct SharedEffects {
     /// The rare writes that are only known after entries were applied, such as a new stamp of log time.
-    pub writes: Vec<LogWrite>,
+    pub late_writes: Vec<LogWrite>,
     pub messages: Vec<(PartitionId, Message)>,
     /// The log entries up to these positions may be removed.
     pub compact: Vec<(PartitionId, Position)>,
@@ -50,7 +50,7 @@ pub struct EventLoop {
     actors: Vec<Option<Actor>>,
     /// The partitions with events in this iteration.
     ready: Vec<usize>,
-    /// The same partitions, while their turns have begun.
+    /// The turns between `begin_turns` and `end_turns`.
     turns: Vec<(usize, Turn)>,
     /// The partitions that get ticks.
     awake: Vec<usize>,
@@ -187,11 +187,11 @@ impl EventLoop {
 
     fn carry_out(&self, together: SharedEffects) {
         let SharedEffects {
-            writes,
+            late_writes,
             messages,
             compact,
         } = together;
-        self.write(writes);
+        self.write(late_writes);
         if !messages.is_empty() {
             self.shared.outbound.send(messages);
         }

@@ -5,26 +5,47 @@ use std::sync::{Arc, Mutex};
 
 use kapu::env::Env;
 use kapu::error::PartitionError;
-use kapu::node::NodeFailure;
+use kapu::node::{NodeBuilder, NodeFailure};
+use kapu::partition::{Applied, Observer};
 use kapu::raft::{Entry, Position};
+use kapu::status::PartitionStatus;
 use kapu::storage::{FailureHandler, LogStore, LogWrite, Opened, Recovered, StorageError, memory};
 use kapu::types::{Index, PartitionId};
 
 use crate::bench_top::{Cluster, P, text};
 
-/// Another store that counts its writes.
-struct Counted {
-    store: Arc<dyn LogStore>,
-    writes: Arc<AtomicU64>,
+/// How far the log of partition `P` has come.
+#[derive(Default)]
+struct Progress {
+    /// The last entry that was given to the store.
+    written: AtomicU64,
+    /// Whether a flush has ended before its entries were given to the store.
+    was_late: AtomicBool,
 }
 
-impl LogStore for Counted {
+impl Observer for Progress {
+    fn flushed(&self, status: &PartitionStatus, _: &[Applied]) {
+        let is_late = status.partition == P && status.last.0 > self.written.load(Ordering::Relaxed);
+        self.was_late.fetch_or(is_late, Ordering::Relaxed);
+    }
+}
+
+/// Another store that records its progress.
+struct Watched {
+    store: Arc<dyn LogStore>,
+    progress: Arc<Progress>,
+}
+
+impl LogStore for Watched {
     fn recover(&self, partition: PartitionId) -> Result<Recovered, StorageError> {
         self.store.recover(partition)
     }
 
     fn write(&self, writes: Vec<LogWrite>) {
-        self.writes.fetch_add(1, Ordering::Relaxed);
+        let own = writes.iter().filter(|write| write.partition == P);
+        for entry in own.flat_map(|write| &write.persist.entries) {
+            self.progress.written.store(entry.index.0, Ordering::Relaxed);
+        }
         self.store.write(writes);
     }
 
@@ -43,24 +64,40 @@ impl LogStore for Counted {
     }
 }
 
+fn with_watched_store(cluster: &Cluster, id: u64, progress: Arc<Progress>) -> NodeBuilder {
+    let world = Env::memory(&cluster.network).unwrap();
+    cluster.builder_in(id, world.clone()).storage(move |identity, _| {
+        let opened = memory::open(&world, identity);
+        let store = Arc::clone(&opened.log);
+        let log = Arc::new(Watched { store, progress });
+        Ok(Opened { log, ..opened })
+    })
+}
+
+#[tokio::test]
+async fn the_store_gets_a_write_before_the_flush_ends() {
+    let (mut cluster, progress) = (Cluster::of(1), Arc::<Progress>::default());
+    let builder = with_watched_store(&cluster, 1, Arc::clone(&progress));
+    cluster.run(builder.observer(progress.clone())).await;
+    assert_eq!(cluster.replicate("a").await, "1");
+    assert!(!progress.was_late.load(Ordering::Relaxed));
+    cluster.close().await;
+}
+
 #[tokio::test]
 async fn a_cluster_runs_on_stores_of_its_own() {
-    let mut cluster = Cluster::of(3);
-    let writes = Arc::new(AtomicU64::new(0));
+    let (mut cluster, progress) = (Cluster::of(3), Arc::<Progress>::default());
     for id in 1..=3 {
-        let (world, writes) = (Env::memory(&cluster.network).unwrap(), Arc::clone(&writes));
-        let inside = world.clone();
-        let builder = cluster.builder_in(id, world).storage(move |identity, _| {
-            let opened = memory::open(&inside, identity);
-            let store = Arc::clone(&opened.log);
-            let log = Arc::new(Counted { store, writes });
-            Ok(Opened { log, ..opened })
-        });
-        cluster.run(builder).await;
+        cluster
+            .run(with_watched_store(&cluster, id, Arc::clone(&progress)))
+            .await;
     }
     assert_eq!(cluster.replicate("a").await, "1");
     assert_eq!(cluster.journal().await, "a");
-    assert!(writes.load(Ordering::Relaxed) > 0, "nothing went by the own store");
+    assert!(
+        progress.written.load(Ordering::Relaxed) > 0,
+        "nothing went by the own store"
+    );
     cluster.close().await;
 }
 

@@ -544,11 +544,11 @@ impl Bench {
         })
     }
 
-    /// Both steps of a flush. The effects contain all its writes.
+    /// Both steps of a flush. Starts the write of the first one.
     pub fn flush_core(&mut self) -> Effects {
         let (write, flush) = self.begin_flush();
+        self.writing.extend(write);
         let mut effects = self.core.end_flush(flush);
-        effects.persist.splice(..0, write);
         self.stamps
             .extend(effects.applied.iter().filter_map(|applied: &Applied| applied.hlc));
         self.told.append(&mut effects.entries);
@@ -558,7 +558,7 @@ impl Bench {
     pub fn flush(&mut self) {
         let effects = self.flush_core();
         assert_eq!(effects.failure, None);
-        self.writing.extend(effects.persist);
+        self.writing.extend(effects.late_writes);
         self.sent.extend(effects.send);
         self.compacted.extend(effects.compact);
         if let Some(base) = effects.compact {

@@ -6,7 +6,7 @@ use crate::bench_top::{node, replicas};
 
 /// Symptom: under load, the disk of a follower was idle while the follower applied the previous entry.
 #[test]
-fn a_follower_starts_its_write_before_it_applies_the_previous_entry() {
+fn a_follower_returns_its_write_before_it_applies_the_previous_entry() {
     let mut group = replicas();
     group.elect(0);
     group.node(0).propose("first");
@@ -21,5 +21,5 @@ fn a_follower_starts_its_write_before_it_applies_the_previous_entry() {
     let (write, flush) = follower.begin_flush();
     assert_eq!((write.unwrap().entries.len(), follower.replayed()), (1, 0));
     let effects = follower.core.end_flush(flush);
-    assert_eq!((effects.persist, follower.replayed()), (vec![], 1));
+    assert_eq!((effects.late_writes, follower.replayed()), (vec![], 1));
 }

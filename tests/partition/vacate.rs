@@ -23,7 +23,8 @@ fn has_asked(bench: &Bench) -> bool {
     bench.sent.iter().any(|message| message.body == Body::VacateRequest)
 }
 
-fn has_state_after_removal(bench: &mut Bench, at: Position) -> bool {
+/// Tells the replica that it was removed `at` this entry, and returns whether it keeps its state.
+fn survives_removal(bench: &mut Bench, at: Position) -> bool {
     bench.step(NodeId(1), Term(1), Body::Removed { at });
     bench.settle();
     bench.core.status().has_state()
@@ -33,7 +34,7 @@ fn has_state_after_removal(bench: &mut Bench, at: Position) -> bool {
 fn a_replica_asks_the_leader_before_it_deletes_its_state() {
     let mut bench = moved_away(Bench::of_three(3));
     assert!(has_asked(&bench) && bench.core.status().has_state());
-    assert!(!has_state_after_removal(&mut bench, LATER));
+    assert!(!survives_removal(&mut bench, LATER));
 }
 
 #[test]
@@ -44,7 +45,7 @@ fn a_late_removal_does_not_delete_the_state() {
         index: Index(1),
         ..LATER
     };
-    assert!(has_state_after_removal(&mut bench, at));
+    assert!(survives_removal(&mut bench, at));
 }
 
 /// Each node needs the cluster map, also if it has no vote.
@@ -55,7 +56,7 @@ fn a_replica_of_the_system_partition_keeps_its_state() {
     bench.core = bench.core.with_partitions(0);
     let mut bench = moved_away(bench);
     assert!(!has_asked(&bench));
-    assert!(has_state_after_removal(&mut bench, LATER));
+    assert!(survives_removal(&mut bench, LATER));
 }
 
 #[test]

@@ -17,7 +17,7 @@ use super::Cluster;
 use crate::evidence::{DurableReplica, Voters};
 use crate::world::clock::SimClock;
 use crate::world::disk::DiskState;
-use crate::world::spawn::words;
+use crate::world::spawn::panic_message;
 
 impl Cluster {
     /// The durable state of every partition on every disk. If a disk cannot be read and was not damaged, that is a
@@ -70,7 +70,7 @@ impl Cluster {
         };
         let open = || storage::open_with(&env, &self.identity(node), Arc::new(|_| {}), options);
         catch_unwind(AssertUnwindSafe(open)).unwrap_or_else(|panic| {
-            let (file, reason) = ("the data directory".to_owned(), words(&*panic));
+            let (file, reason) = ("the data directory".to_owned(), panic_message(&*panic));
             self.report_failure(node, format!("kapu panics when it opens this disk: {reason}"));
             Err(storage::StorageError::Io { file, reason })
         })

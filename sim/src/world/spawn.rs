@@ -87,7 +87,7 @@ impl Future for Guarded {
             let panic = Failure {
                 at_ns: true_ns(),
                 node: self.machine,
-                what: format!("{}: {}", self.name, words(&*panic)),
+                what: format!("{}: {}", self.name, panic_message(&*panic)),
             };
             let panics = &self.spawner.panics;
             panics.lock().unwrap_or_else(PoisonError::into_inner).push(panic);
@@ -97,7 +97,7 @@ impl Future for Guarded {
 }
 
 /// The message of a panic.
-pub(crate) fn words(panic: &(dyn Any + Send)) -> String {
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(ToString::to_string);
     text.or_else(|| panic.downcast_ref::<String>().cloned())
         .unwrap_or_else(|| "a panic without words".to_owned())

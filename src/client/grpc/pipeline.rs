@@ -229,8 +229,8 @@ impl Calls {
         listeners: Arc<Listeners>,
     ) {
         let reason = loop {
-            // tonic decodes thousands of buffered replies without a pause. With pauses, the first callers send their
-            // next requests in between, so the node works at the same time as this client.
+            // tonic decodes thousands of buffered replies at once. Yield from time to time, so that answered callers
+            // can send their next requests, and the node works at the same time as this client.
             coop::consume_budget().await;
             match replies.try_next().await {
                 Ok(Some(reply)) => match wire::decode_forced_release(&reply) {
@@ -341,7 +341,8 @@ mod tests {
         assert_eq!(outgoing.next().await.unwrap().id, third_id);
     }
 
-    /// Replies that never make their reader wait, like those in the buffer of a connection.
+    /// Replies that never make their reader wait, like those in the buffer of a connection. `tokio_stream::iter` would
+    /// yield by itself.
     struct Buffered(std::vec::IntoIter<pb::PipelineReply>);
 
     impl Stream for Buffered {

@@ -1,7 +1,8 @@
 //! The flush, which turns the events since the last one into effects.
 //!
 //! It has two steps, so that the disk writes new entries while the state machine applies older ones. A follower usually
-//! gets both kinds of work from one message.
+//! gets both kinds of work from one message. Messages wait for the second step: a new member needs its connection
+//! first, and each peer gets one frame.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use super::{Core, Members, applying};
 use crate::hlc::Hlc;
 use crate::machine::Row;
 use crate::partition::failure::Failure;
-use crate::partition::log_clock::{LogClock, Now, Passed};
+use crate::partition::log_clock::{Now, Passed};
 use crate::partition::observer::Applied;
 use crate::partition::snapshots::{self, Step};
 use crate::raft::{Message, Persist, Position, Ready};
@@ -30,7 +31,7 @@ pub struct Flush {
 #[derive(Default)]
 pub struct Effects {
     /// Further writes to the log, in order, after that of [`Core::begin_flush`].
-    pub persist: Vec<Persist>,
+    pub late_writes: Vec<Persist>,
     /// Messages to peers.
     pub send: Vec<Message>,
     /// Rows to save.
@@ -53,7 +54,8 @@ pub struct Effects {
     pub installed: Option<Index>,
     /// The role, the term or the leader has changed.
     pub role_changed: bool,
-    /// The node must stop, or its state would differ from other replicas.
+    /// The node must stop, or its state would differ from other replicas. The write of [`Core::begin_flush`] has
+    /// started by then, so a failure that must leave the disk unchanged belongs in `take_write`.
     pub failure: Option<Failure>,
 }
 
@@ -91,7 +93,7 @@ impl Core {
     pub fn end_flush(&mut self, Flush { now, ready }: Flush) -> Effects {
         let mut effects = Effects::default();
         if let Some(ready) = ready {
-            self.take_ready(ready, now, &mut effects);
+            self.process_ready(ready, now, &mut effects);
             self.drain_raft(now, &mut effects);
         }
         if self.bring_time_forward(now) {
@@ -135,11 +137,12 @@ impl Core {
             if ready.is_empty() || effects.failure.is_some() {
                 return;
             }
-            self.take_ready(ready, now, effects);
+            self.process_ready(ready, now, effects);
         }
     }
 
-    /// Takes the write out of `ready`. After a conflict there is none: this disk may have the only correct log.
+    /// Takes the write out of `ready`, and records when its stamps have arrived. After a conflict there is no write:
+    /// this disk may have the only correct log.
     fn take_write(&mut self, ready: &mut Ready, now: Now) -> Option<Persist> {
         let persist = ready.persist.take().filter(|_| ready.conflict.is_none())?;
         self.note_replaced(&persist);
@@ -149,8 +152,9 @@ impl Core {
         Some(persist)
     }
 
-    fn take_ready(&mut self, mut ready: Ready, now: Now, effects: &mut Effects) {
-        effects.persist.extend(self.take_write(&mut ready, now));
+    fn process_ready(&mut self, mut ready: Ready, now: Now, effects: &mut Effects) {
+        // The first `Ready` of a flush has no write left.
+        effects.late_writes.extend(self.take_write(&mut ready, now));
         let Ready {
             persist: _,
             mut send,
@@ -187,12 +191,8 @@ impl Core {
                 .applied
                 .extend(self.has_observer.then(|| self.applied_now(hlc, false)));
         }
-        let passed = self.passed.log_time(self.log_time, now.monotonic);
         if self.clock.is_none() && self.raft.may_serve() {
-            self.clock = Some(LogClock::start(passed, self.hlc, now.monotonic));
-            self.watches.lead(now.monotonic + self.keeping.events_for);
-            self.open_state(now);
-            self.anchor_time(now);
+            self.start_serving(now);
         }
         reads_confirmed.into_iter().for_each(|read| self.pending.confirm(read));
         for context in reads_failed {

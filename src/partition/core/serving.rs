@@ -7,7 +7,7 @@ use crate::error::{LeaderHint, NotLeader, Overloaded, PartitionError};
 use crate::limits;
 use crate::machine::{Answer, Growth};
 use crate::partition::event::Reply;
-use crate::partition::log_clock::{Now, stamp_due};
+use crate::partition::log_clock::{LogClock, Now, stamp_due};
 use crate::partition::pending::Question;
 use crate::raft::ProposeError;
 use crate::wire::batch;
@@ -27,6 +27,15 @@ impl Core {
                 address: String::new(),
             }),
         }
+    }
+
+    /// Starts the log time of a new leader, after it has applied the first entry of its term.
+    pub(super) fn start_serving(&mut self, now: Now) {
+        let passed = self.passed.log_time(self.log_time, now.monotonic);
+        self.clock = Some(LogClock::start(passed, self.hlc, now.monotonic));
+        self.watches.lead(now.monotonic + self.keeping.events_for);
+        self.open_state(now);
+        self.anchor_time(now);
     }
 
     /// Proposes the waiting commands, in as few entries as the size limits allow, stamped with log time.
@@ -150,7 +159,7 @@ impl Core {
 
     /// Proposes the opening command of the state machine. A new leader does not wait for a request with that, because
     /// the command may come from a setting that the next leader does not have.
-    pub(super) fn open_state(&mut self, now: Now) {
+    fn open_state(&mut self, now: Now) {
         if let Some(opening) = self.machine.opening() {
             let mut batch = Batch::default();
             self.pending.accept(opening.clone());
