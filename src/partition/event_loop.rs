@@ -1,9 +1,9 @@
 //! The event loop of one worker thread, which runs a part of the partitions.
 //!
 //! In each iteration it passes all waiting events to their partitions, and starts one write to the log for all of them.
-//! While the disk writes, they apply their committed entries, which rarely needs a second write. Then it sends one
-//! frame to each peer. Therefore, the number of syncs, frames and wake-ups does not grow with the number of partitions.
-//! The loop awaits only its queue and never blocks.
+//! While the disk writes, they apply their committed entries, and a second write follows if a leader must advance log
+//! time. Then it sends one frame to each peer. Therefore, the number of syncs, frames and wake-ups does not grow with
+//! the number of partitions. The loop awaits only its queue and never blocks.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ const EVENTS_MAX: usize = 4096;
 /// The effects of all partitions in one iteration. The loop executes them together.
 #[derive(Default)]
 pub(super) struct SharedEffects {
-    /// The rare writes that are only known after entries were applied, such as a new stamp of log time.
+    /// The writes that are only known after entries were applied, such as a new stamp of log time.
     pub late_writes: Vec<LogWrite>,
     pub messages: Vec<(PartitionId, Message)>,
     /// The log entries up to these positions may be removed.

@@ -363,9 +363,12 @@ impl Raft {
         }
     }
 
-    fn take_persist(&mut self) -> Option<Persist> {
+    /// Returns only the next write, so that it can start before [`Raft::ready`] reads the entries to apply. After a
+    /// conflict there is none: this disk may have the only correct log.
+    #[must_use]
+    pub fn take_persist(&mut self) -> Option<Persist> {
         let hard_state = (self.hard_state_written.1 != self.hard_state).then_some(self.hard_state);
-        if hard_state.is_none() && !self.log.has_unwritten() {
+        if self.conflict.is_some() || hard_state.is_none() && !self.log.has_unwritten() {
             return None;
         }
         let id = PersistId(self.last_write.0 + 1);

@@ -139,13 +139,16 @@ struct Durable {
     hard_state: HardState,
     base: Position,
     entries: Vec<Entry>,
+    /// How often entries were read.
+    reads: usize,
     rows: Vec<Row>,
     mark: StateMark,
 }
 
 impl EntryReader for Disk {
     fn read(&self, first: Index, last: Index, _bytes_max: usize) -> Vec<Entry> {
-        let durable = self.0.lock().unwrap();
+        let mut durable = self.0.lock().unwrap();
+        durable.reads += 1;
         durable
             .entries
             .iter()
@@ -349,6 +352,10 @@ impl Bench {
     /// Restarts the process. State that was not durable is lost.
     pub fn restart(self) -> Self {
         Self::boot(self.id, self.voters, self.disk, self.now)
+    }
+
+    pub fn disk_reads(&self) -> usize {
+        self.disk.0.lock().unwrap().reads
     }
 
     pub fn replayed(&self) -> u64 {

@@ -71,7 +71,7 @@ impl Cluster {
         let open = || storage::open_with(&env, &self.identity(node), Arc::new(|_| {}), options);
         catch_unwind(AssertUnwindSafe(open)).unwrap_or_else(|panic| {
             let (file, reason) = ("the data directory".to_owned(), panic_message(&*panic));
-            self.report_failure(node, format!("kapu panics when it opens this disk: {reason}"));
+            self.report_failure(node, format!("kapu panics when it opens a copy of this disk: {reason}"));
             Err(storage::StorageError::Io { file, reason })
         })
     }

@@ -19,12 +19,10 @@ use crate::raft::{Message, Persist, Position, Ready};
 use crate::storage::StateMark;
 use crate::types::{Index, LogTime};
 
-/// A flush that has begun.
+/// A flush that has begun. It must stay small, because a loop has one for each of its partitions at the same time.
 #[must_use = "pass it to `Core::end_flush`"]
 pub struct Flush {
     now: Now,
-    /// The work of Raft without its write; `None` if there was no work.
-    ready: Option<Ready>,
 }
 
 /// The effects of a batch of events, to be executed by the actor.
@@ -55,7 +53,7 @@ pub struct Effects {
     /// The role, the term or the leader has changed.
     pub role_changed: bool,
     /// The node must stop, or its state would differ from other replicas. The write of [`Core::begin_flush`] has
-    /// started by then, so a failure that must leave the disk unchanged belongs in `take_write`.
+    /// started by then, so a failure that must leave the disk unchanged belongs in `Raft::take_persist`.
     pub failure: Option<Failure>,
 }
 
@@ -84,18 +82,14 @@ impl Core {
         self.stamp_for_new_voter(now);
         self.begin_reads(now);
         self.answer_removal_checks(now);
-        let mut ready = Some(self.raft.ready()).filter(|ready| !ready.is_empty());
-        let write = ready.as_mut().and_then(|ready| self.take_write(ready, now));
-        (write, Flush { now, ready })
+        let write = self.raft.take_persist().inspect(|write| self.note_write(write, now));
+        (write, Flush { now })
     }
 
     /// Applies the committed entries, and returns all other effects of the events since the last flush.
-    pub fn end_flush(&mut self, Flush { now, ready }: Flush) -> Effects {
+    pub fn end_flush(&mut self, Flush { now }: Flush) -> Effects {
         let mut effects = Effects::default();
-        if let Some(ready) = ready {
-            self.process_ready(ready, now, &mut effects);
-            self.drain_raft(now, &mut effects);
-        }
+        self.drain_raft(now, &mut effects);
         if self.bring_time_forward(now) {
             self.drain_raft(now, &mut effects);
         }
@@ -141,22 +135,9 @@ impl Core {
         }
     }
 
-    /// Takes the write out of `ready`, and records when its stamps have arrived. After a conflict there is no write:
-    /// this disk may have the only correct log.
-    fn take_write(&mut self, ready: &mut Ready, now: Now) -> Option<Persist> {
-        let persist = ready.persist.take().filter(|_| ready.conflict.is_none())?;
-        self.note_replaced(&persist);
-        if persist.entries.iter().any(applying::has_stamp) {
-            self.stamp_arrived = now.monotonic;
-        }
-        Some(persist)
-    }
-
-    fn process_ready(&mut self, mut ready: Ready, now: Now, effects: &mut Effects) {
-        // The first `Ready` of a flush has no write left.
-        effects.late_writes.extend(self.take_write(&mut ready, now));
+    fn process_ready(&mut self, ready: Ready, now: Now, effects: &mut Effects) {
         let Ready {
-            persist: _,
+            persist,
             mut send,
             apply,
             role_change,
@@ -170,6 +151,8 @@ impl Core {
             effects.failure = Some(Failure::Conflict(self.partition, conflict));
             return;
         }
+        let write = persist.inspect(|write| self.note_write(write, now));
+        effects.late_writes.extend(write);
         effects.send.append(&mut send);
         self.snapshots.offer(behind, &mut self.raft);
         if let Some((from, at)) = offered {
@@ -201,8 +184,12 @@ impl Core {
         }
     }
 
-    /// Updates `recovered` if this write replaces entries that were on the disk at the start.
-    fn note_replaced(&mut self, persist: &Persist) {
+    /// Records when the stamps of this write have arrived, and whether it replaces entries that were on the disk at the
+    /// start.
+    fn note_write(&mut self, persist: &Persist, now: Now) {
+        if persist.entries.iter().any(applying::has_stamp) {
+            self.stamp_arrived = now.monotonic;
+        }
         let kept = match (persist.reset, persist.entries.first()) {
             (Some(_), _) => Index(0),
             (None, Some(first)) => first.index.prev(),
