@@ -1,5 +1,6 @@
 """The client of kapu_client.py against real nodes, with faults. The option -s of pytest shows the figures."""
 
+import re
 import threading
 import time
 
@@ -8,7 +9,7 @@ import pytest
 from kapu.v1 import lock_pb2, lock_pb2_grpc
 
 from kapu_client import Client, Refused, partition_of
-from nodes import LONG_MS, TIMEOUT, Cluster, Node, free_address, poll
+from nodes import LONG_MS, ROOT, TIMEOUT, Cluster, Node, free_address, poll
 
 LONG = LONG_MS / 1000
 
@@ -162,6 +163,28 @@ def test_a_node_of_another_cluster_grants_no_lock(cluster, tmp_path, name, parti
         with client.lock(name, LONG, TIMEOUT):
             assert other.nodes[0].holder(name) is None
             assert cluster.nodes[0].holder(name)["owner"] == client.owner.decode()
+
+
+def run_example(monkeypatch, cluster_id, addresses):
+    """Runs the program of CLIENTS.md, and returns what it defines."""
+    monkeypatch.setenv("KAPU_CLUSTER", cluster_id)
+    monkeypatch.setenv("KAPU_ENDPOINTS", ",".join(addresses))
+    exec(re.search(r"```python\n(.*?)```", (ROOT / "CLIENTS.md").read_text(), re.DOTALL)[1], defined := {})
+    return defined
+
+
+def test_the_example_skips_a_node_of_another_cluster(cluster, tmp_path, name, monkeypatch):
+    """Symptom: with one outdated address in its list, the program failed in a third of its runs."""
+    cluster_id = cluster.nodes[0].status()["cluster_id"]
+    with Cluster(tmp_path, []) as other:
+        example = run_example(monkeypatch, cluster_id, cluster.addresses)
+        example["ENDPOINTS"] += other.addresses
+        example["answered"][0] = other.addresses[0]
+        with example["lock"](name, wait=TIMEOUT) as (token, _):
+            assert cluster.nodes[0].holder(name)["fencing_token"] == token
+        with pytest.raises(grpc.RpcError) as refused:
+            run_example(monkeypatch, cluster_id, other.addresses)
+        assert ("kapu-failure", "other-cluster") in refused.value.trailing_metadata()
 
 
 @pytest.mark.parametrize("timeout", [None, TIMEOUT])
