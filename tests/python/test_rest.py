@@ -8,8 +8,10 @@ import re
 import shutil
 import subprocess
 import time
+import types
 
 import pytest
+import requests
 from kapu.v1 import lock_pb2, lock_pb2_grpc
 
 from nodes import LONG_MS, PARTITIONS, ROOT, TIMEOUT, Cluster, environment, free_address, poll
@@ -101,6 +103,34 @@ def test_the_examples_use_the_next_node_and_need_none_to_end(follower, name):
         assert is_held(), "the time for a failed node does not count"
         assert nodes.pop(0) == follower.url
     assert follower.holder(name)["fencing_token"] == token
+
+
+def test_the_examples_do_not_wait_in_line_at_a_node_that_hangs(follower, name):
+    """Symptom: if the first node hung, a free lock took 65 s."""
+    example = run_python_examples(follower)
+    hung, timeouts = f"http://{free_address()}", []
+
+    def post(url, timeout, **options):
+        if url.startswith(hung):
+            timeouts.append(timeout)
+            raise requests.Timeout
+        return requests.post(url, timeout=timeout, **options)
+
+    example["requests"] = types.SimpleNamespace(post=post, RequestException=requests.RequestException)
+    example["NODES"].insert(0, hung)
+    with example["lock"](name) as (_, is_held):
+        assert is_held() and timeouts[0] == 5
+
+
+def test_the_examples_wait_for_a_busy_lock(follower, name, threads):
+    success(lock(follower, name, "a"))
+    example = run_python_examples(follower)["lock"](name)
+    taken = threads.submit(example.__enter__)
+    poll(lambda: follower.waiters(name))
+    unlock(follower, name, "a")
+    token, _ = taken.result(TIMEOUT)
+    assert follower.holder(name)["fencing_token"] == token
+    example.__exit__(None, None, None)
 
 
 def test_the_example_with_a_thread_notices_a_forced_release_and_the_end_of_its_lease(follower, name):
