@@ -5,6 +5,7 @@
 mod grpc;
 mod rest;
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use super::entrance::{Answered, Entrance};
@@ -53,6 +54,12 @@ struct Failure(ResponseType, String);
 impl Failure {
     fn invalid(reason: impl ToString) -> Self {
         Self(ResponseType::InvalidInput, reason.to_string())
+    }
+
+    fn durability(value: impl Display) -> Self {
+        Self::invalid(format_args!(
+            "durability is {value}; give 0 for an ephemeral lock, or 1 for a persistent one"
+        ))
     }
 }
 
@@ -127,10 +134,7 @@ impl Call<'_> {
             Ok(LockDurability::Persistent) => Err(Failure::invalid(format_args!(
                 "the name of a persistent lock must not begin with {EPHEMERAL_PREFIX}"
             ))),
-            Err(_) => Err(Failure::invalid(format_args!(
-                "durability is {}; give 0 or 1",
-                self.durability
-            ))),
+            Err(_) => Err(Failure::durability(self.durability)),
         }
     }
 }

@@ -36,6 +36,13 @@ impl Body {
     fn text(&self, names: &[&str]) -> Result<String, Failure> {
         self.field(names).map(Option::unwrap_or_default)
     }
+
+    fn durability(&self) -> Result<i32, Failure> {
+        match self.field::<Value>(&["durability"])? {
+            Value::String(name) => Err(Failure::durability(format_args!("{name:?}"))),
+            _ => self.field(&["durability"]),
+        }
+    }
 }
 
 pub fn router() -> Router {
@@ -76,7 +83,7 @@ async fn execute(entrance: &Entrance, operation: Operation, body: &Body) -> Resu
         resource: &body.text(&["resource"])?,
         owner: &owner.map_err(|error| Failure::invalid(format_args!("the owner is not in base64: {error}")))?,
         expires_ms: body.field(&["expiresMs"])?,
-        durability: body.field(&["durability"])?,
+        durability: body.durability()?,
     };
     call.answer(entrance, entrance.timeout).await
 }
