@@ -218,35 +218,39 @@ impl Holds {
         self.of(resource.as_str()).iter().find(|hold| hold.slot == slot)
     }
 
-    /// Whether `hold` can be inserted: there is room for it, and its slot and its deadline are not taken.
-    pub fn admits(&self, resource: &Resource, hold: &Hold) -> bool {
-        free_slot(self.of(resource.as_str()), hold.permits).is_some()
-            && self.get(resource, hold.slot).is_none()
-            && !self.by_deadline.contains(&hold.deadline(resource))
-    }
-
     /// Adds a hold.
     pub fn insert(&mut self, resource: Resource, hold: Hold) {
-        let cost = cost(&resource, &hold.owner, &hold.info);
+        if let Err(invariant) = self.try_insert(resource, hold) {
+            panic!("{invariant}");
+        }
+    }
+
+    /// Adds a hold, or changes nothing and returns the invariant that it would break. A start calls this for each saved
+    /// hold, so it searches each index only once.
+    pub fn try_insert(&mut self, resource: Resource, hold: Hold) -> Result<(), &'static str> {
+        let entry = self.by_name.entry(resource);
+        if let Entry::Occupied(entry) = &entry {
+            let holds = entry.get().as_slice();
+            if free_slot(holds, hold.permits).is_none() || holds.iter().any(|other| other.slot == hold.slot) {
+                return Err("a lock never has more holders than any of them allows, and each has its own slot");
+            }
+        }
+        let resource = entry.key();
+        if !self.by_deadline.insert(hold.deadline(resource)) {
+            return Err("a fencing token is never given twice");
+        }
+        let cost = cost(resource, &hold.owner, &hold.info);
         (self.holds, self.bytes) = (self.holds + 1, self.bytes + cost);
         self.owner_changes.add(&hold.owner, Change::Began);
         if !hold.is_lost {
             self.by_session.insert(&hold.owner, || (resource.clone(), hold.slot));
         }
-        let is_new = self.by_deadline.insert(hold.deadline(&resource));
-        assert!(is_new, "a fencing token is never given twice");
-        match self.by_name.entry(resource) {
+        match entry {
             Entry::Vacant(entry) => _ = entry.insert(Holders::One(hold)),
-            Entry::Occupied(mut entry) => {
-                let holds = entry.get().as_slice();
-                assert!(
-                    free_slot(holds, hold.permits).is_some() && holds.iter().all(|other| other.slot != hold.slot),
-                    "a lock never has more holders than any of them allows, and each has its own slot"
-                );
-                entry.get_mut().add(hold);
-            }
+            Entry::Occupied(mut entry) => entry.get_mut().add(hold),
         }
         self.assert_paired();
+        Ok(())
     }
 
     /// Removes and returns the first hold of `resource` that `is_meant`.

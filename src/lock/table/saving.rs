@@ -57,7 +57,7 @@ impl Table {
                 (self.last_token, self.paused_until) = (token, paused_until);
             }
             Saved::Counter(..) => return Err(RestoreError("there are two rows of the grant counter".into())),
-            Saved::Hold(resource, hold) => self.restore_hold(resource, hold)?,
+            Saved::Hold(resource, hold) => self.restore_hold(&resource, hold)?,
             Saved::Waiter(turn, waiter) => self.restore_waiter(turn, waiter)?,
         }
         Ok(())
@@ -75,18 +75,17 @@ impl Table {
         Ok(())
     }
 
-    fn restore_hold(&mut self, resource: Resource, hold: Hold) -> Result<(), RestoreError> {
+    fn restore_hold(&mut self, resource: &Resource, hold: Hold) -> Result<(), RestoreError> {
         let token = hold.fencing_token;
         if token > self.last_token {
             let counter = self.last_token;
             let reason = format!("lock {resource} has token {token}, above the grant counter {counter}");
             return Err(RestoreError(reason));
         }
-        if !self.holds.admits(&resource, &hold) {
+        if self.holds.try_insert(resource.clone(), hold).is_err() {
             let reason = format!("lock {resource} has too many holders, or its token {token} exists twice");
             return Err(RestoreError(reason));
         }
-        self.holds.insert(resource, hold);
         Ok(())
     }
 
