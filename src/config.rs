@@ -133,6 +133,14 @@ impl LogEngine {
             Self::Sqlite => "sqlite",
         }
     }
+
+    /// Checks that this build has the engine.
+    pub(crate) const fn checked(self) -> Result<Self, ConfigError> {
+        match self {
+            Self::Sqlite if !cfg!(feature = "sqlite") => Err(ConfigError::NoSqlite),
+            _ => Ok(self),
+        }
+    }
 }
 
 impl FromStr for LogEngine {
@@ -275,9 +283,7 @@ impl NodeConfig {
         if self.zone.len() > limits::ZONE_BYTES_MAX || self.zone.contains(char::is_control) {
             return Err(ConfigError::Zone(self.zone));
         }
-        if self.log_engine == Some(LogEngine::Sqlite) && !cfg!(feature = "sqlite") {
-            return Err(ConfigError::NoSqlite);
-        }
+        self.log_engine.map(LogEngine::checked).transpose()?;
         Ok(self)
     }
 

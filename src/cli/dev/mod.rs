@@ -82,6 +82,7 @@ pub struct DevArgs {
 /// # Errors
 /// [`Failure`] if the cluster cannot be started, the command cannot be run, or all nodes have ended.
 pub async fn run(args: DevArgs, log_format: LogFormat) -> Result<Exit, Failure> {
+    let log_engine = args.log_engine.map(LogEngine::checked).transpose()?;
     let mut signals = Signals::catch()?;
     let binary = std::env::current_exe()
         .map_err(|error| Failure::new(Exit::No, format_args!("cannot find the binary of kapu: {error}")))?;
@@ -91,7 +92,7 @@ pub async fn run(args: DevArgs, log_format: LogFormat) -> Result<Exit, Failure> 
         data: data.path().to_owned(),
         nodes: args.nodes,
         partitions: args.partitions,
-        log_engine: args.log_engine,
+        log_engine,
         log_format,
         certs: args.tls.then(|| prepare_certs(data.path(), args.nodes)).transpose()?,
         peer_protocol: args.peer_protocol,
