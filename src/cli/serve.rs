@@ -248,9 +248,12 @@ fn not_started(error: StartError) -> Failure {
             | StorageError::LostCommits { .. }
             | StorageError::Refused { .. }
             | StorageError::Copied { .. }
-            | StorageError::Newer { .. },
+            | StorageError::Newer { .. }
+            | StorageError::Mismatch { .. },
         )
-        | StartError::TooOld(_) => Exit::NeedsOperator,
+        | StartError::TooOld(_)
+        | StartError::Strangers { .. }
+        | StartError::NoPeerListener { .. } => Exit::NeedsOperator,
         _ => Exit::No,
     };
     Failure::new(exit, error)

@@ -57,11 +57,9 @@ impl LogEngine {
             Self::Sqlite => Box::new(super::sqlite::SqliteBlobs::open(disk, storage_id, first.seq)?),
             #[cfg(not(feature = "sqlite"))]
             Self::Sqlite => {
-                return Err(StorageError::Io {
+                return Err(StorageError::Mismatch {
                     file: format!("{}/{}", disk.location(), self.file()),
-                    reason:
-                        "this data directory uses SQLite, but this kapu has none; use a build with `--features sqlite`"
-                            .to_owned(),
+                    reason: "needs SQLite, but this kapu has none; use a build with `--features sqlite`".to_owned(),
                 });
             }
         })

@@ -1,4 +1,4 @@
-//! Data directories that a node must refuse: it prints the reason, exits with 1, and does not change them.
+//! Data directories that a node must refuse: it prints the reason, exits with an error, and does not change them.
 
 use std::fs::File;
 use std::io::{Seek, SeekFrom, Write};
@@ -161,16 +161,23 @@ async fn the_id_of_a_cluster_is_accepted_by_its_nodes_and_founds_no_other_one() 
 }
 
 #[tokio::test]
-async fn the_directory_of_another_node_cluster_or_number_of_partitions_is_refused() {
+async fn the_directory_of_another_node_cluster_number_of_partitions_or_engine_is_refused() {
     let single = Single::used().await;
     single
-        .refuses(&["--node-id", "2"], &["log.redb", "node id 1", "node id 2"])
+        .refuses_with(78, &["--node-id", "2"], &["log.redb", "node id 1", "node id 2"])
         .await;
     single
-        .refuses(&["--cluster", "blue"], &["log.redb", "kapu", "blue"])
+        .refuses_with(78, &["--cluster", "blue"], &["log.redb", "kapu", "blue"])
         .await;
     single
-        .refuses(&["--partitions", "8"], &["log.redb", "partitions 16,", "partitions 8"])
+        .refuses_with(
+            78,
+            &["--partitions", "8"],
+            &["log.redb", "partitions 16,", "partitions 8"],
+        )
+        .await;
+    single
+        .refuses_with(78, &["--log-engine", "redb"], &["--log-engine ring", "to redb"])
         .await;
     single.starts().await;
 }
@@ -274,7 +281,7 @@ async fn a_directory_of_a_newer_format_is_refused() {
         drop(meta);
         transaction.commit().expect("a commit");
     }
-    single.refuses(&[], &["log.redb", "format 8"]).await;
+    single.refuses_with(78, &[], &["log.redb", "format 8"]).await;
 }
 
 /// Symptom: a node whose data directory was deleted looked healthy, and repeated its tokens after a restart.
@@ -544,7 +551,7 @@ async fn ignore_refusal_has_no_effect_if_the_settings_are_wrong() {
     copy.refuses_with(78, &[], &["is a copy"]).await;
     let peers = format!("--peers=1={},7={}", free_address(), free_address());
     let flags = ["--ignore-refusal", "--node-id=1", &peers];
-    copy.refuses(&flags, &["never had the nodes 7"]).await;
+    copy.refuses_with(78, &flags, &["never had the nodes 7"]).await;
     copy.refuses_with(78, &[], &["is a copy"]).await;
     let flags = ["--ignore-refusal", "--feature-level=1"];
     copy.refuses_with(78, &flags, &["supports only level 1"]).await;

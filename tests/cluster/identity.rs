@@ -94,7 +94,7 @@ async fn a_node_that_ran_alone_does_not_start_with_peers_that_its_cluster_never_
     let mut cluster = Cluster::planned(3, PARTITIONS);
     std::fs::rename(alone.data_dir(NodeId(1)), cluster.data_dir(NodeId(1))).expect("no process uses the directory");
     cluster.start_node(NodeId(1));
-    assert_eq!(cluster.exit(NodeId(1)).await, Some(1), "{}", cluster.log(NodeId(1)));
+    assert_eq!(cluster.exit(NodeId(1)).await, Some(78), "{}", cluster.log(NodeId(1)));
     let log = cluster.log(NodeId(1));
     assert!(log.contains("never had the nodes 2, 3 of --peers"), "{log}");
 }

@@ -235,7 +235,7 @@ async fn a_node_that_is_started_without_its_peer_address_does_not_announce_anoth
         .args(["serve", "--listen", cluster.endpoint(id), "--data-dir"])
         .arg(cluster.data_dir(id));
     cluster.start_as(id, command);
-    assert_eq!(cluster.exit(id).await, Some(1), "{}", cluster.log(id));
+    assert_eq!(cluster.exit(id).await, Some(78), "{}", cluster.log(id));
     assert!(
         cluster.log(id).contains("does not listen for peers"),
         "{}",
