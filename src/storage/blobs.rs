@@ -57,9 +57,11 @@ impl LogEngine {
             Self::Sqlite => Box::new(super::sqlite::SqliteBlobs::open(disk, storage_id, first.seq)?),
             #[cfg(not(feature = "sqlite"))]
             Self::Sqlite => {
-                return Err(StorageError::Mismatch {
+                return Err(StorageError::Io {
                     file: format!("{}/{}", disk.location(), self.file()),
-                    reason: "needs SQLite, but this kapu has none; use a build with `--features sqlite`".to_owned(),
+                    reason:
+                        "this data directory uses SQLite, but this kapu has none; use a build with `--features sqlite`"
+                            .to_owned(),
                 });
             }
         })

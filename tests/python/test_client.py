@@ -182,9 +182,14 @@ def test_the_example_skips_a_node_of_another_cluster(cluster, tmp_path, name, mo
         example["answered"][0] = other.addresses[0]
         with example["lock"](name, wait=TIMEOUT) as (token, _):
             assert cluster.nodes[0].holder(name)["fencing_token"] == token
+        example["ENDPOINTS"][:] = [free_address(), *other.addresses]
+        example["answered"][0] = other.addresses[0]
+        with pytest.raises(grpc.RpcError) as late:
+            example["call"]("Get", lock_pb2.GetRequest(resource=name), seconds=0)
+        assert example["failure"](late.value) is None, "the other node may return, so the error is not final"
         with pytest.raises(grpc.RpcError) as refused:
             run_example(monkeypatch, cluster_id, other.addresses)
-        assert ("kapu-failure", "other-cluster") in refused.value.trailing_metadata()
+        assert example["failure"](refused.value) == "other-cluster"
 
 
 @pytest.mark.parametrize("timeout", [None, TIMEOUT])
