@@ -70,8 +70,10 @@ def test_the_shell_example_works(follower):
 def run_python_examples(node):
     """Returns what the examples define."""
     defined = {}
-    for example in re.findall(r"```python\n(.*?)```", (ROOT / "REST.md").read_text(), re.DOTALL):
-        exec(example.replace("http://127.0.0.1:2070", node.url), defined)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("KAPU_CLUSTER", node.status()["cluster_id"])
+        for example in re.findall(r"```python\n(.*?)```", (ROOT / "REST.md").read_text(), re.DOTALL):
+            exec(example.replace("http://127.0.0.1:2070", node.url), defined)
     return defined
 
 
@@ -120,6 +122,22 @@ def test_the_examples_do_not_wait_in_line_at_a_node_that_hangs(follower, name):
     example["NODES"].insert(0, hung)
     with example["lock"](name) as (_, is_held):
         assert is_held() and timeouts[0] == 5
+
+
+def test_the_examples_skip_a_node_of_another_cluster(follower, tmp_path, name):
+    """Symptom: the other cluster granted the lock, so two programs could hold it."""
+    example = run_python_examples(follower)
+    with Cluster(tmp_path, []) as other:
+        example["NODES"].insert(0, other.nodes[0].url)
+        with example["lock"](name):
+            assert other.nodes[0].holder(name) is None and follower.holder(name)
+
+
+def test_the_examples_wait_while_no_node_can_serve(follower, name):
+    example = run_python_examples(follower)
+    call, hold = example["call"], {"resource": name, "owner": "a"}
+    example["call"] = lambda path, **body: call(path, **body) if "wait_ms" in body else None
+    assert example["take"](hold, LONG_MS) == follower.holder(name)["fencing_token"]
 
 
 def test_the_examples_wait_for_a_busy_lock(follower, name, threads):

@@ -15,8 +15,7 @@ use crate::types::{Resource, check_prefix};
 
 #[derive(Serialize, ToSchema)]
 pub struct Holder {
-    /// In hexadecimal if it is not a printable text. This API cannot name such an owner; only `force-release` ends its
-    /// hold.
+    /// In hexadecimal if it is not a printable text. `unlock` does not accept that form; use `force-release`.
     owner: String,
     /// The identity of the client; missing without authentication.
     #[serde(skip_serializing_if = "String::is_empty")]
