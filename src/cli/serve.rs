@@ -190,7 +190,7 @@ fn leads_to(address: &str, listen: &str) -> bool {
 }
 
 /// Fills in missing settings from the data directory, so that a node can be restarted without the settings with which
-/// it was created.
+/// it was created. Refuses given settings that differ from the stored ones.
 fn with_stored(mut config: ServeConfig, env: &Env) -> Result<ServeConfig, Failure> {
     let home = storage::home(env).map_err(|error| not_started(error.into()))?;
     // Without this check, the flag on an empty directory would found a new cluster.
@@ -208,16 +208,24 @@ fn with_stored(mut config: ServeConfig, env: &Env) -> Result<ServeConfig, Failur
     let (given, node) = (config.given, &mut config.node);
     if !given.partitions {
         node.partitions = home.partitions;
-    } else if config.join.is_some() && node.partitions != home.partitions {
-        return Err(join::other_partitions(home.partitions as usize, node.partitions));
     }
     if !given.cluster {
-        node.cluster = home.cluster;
+        node.cluster.clone_from(&home.cluster);
     }
     if !given.node_id {
         node.node_id = home.node_id;
         let own = (home.node_id, node.peer_address.clone());
         node.voters = node.voters.iter().map(|_| own.clone()).collect();
+    }
+    let wanted = Home {
+        cluster: node.cluster.clone(),
+        node_id: node.node_id,
+        partitions: node.partitions,
+        ..home
+    };
+    // The start checks this, too. But by then `--first-token` is stored, and `--join` has replaced the given values.
+    if wanted != home {
+        storage::check_home(env, &wanted).map_err(|error| not_started(error.into()))?;
     }
     Ok(config)
 }
@@ -228,7 +236,7 @@ fn check_cluster_id(config: &ServeConfig, home: Option<&Home>) -> Result<(), Fai
     match (config.cluster_id, home) {
         (Some(id), None) if config.join.is_none() => Err(ConfigError::ClusterId(id).into()),
         (Some(id), Some(home)) if id != home.cluster_id => Err(Failure::new(
-            Exit::Usage,
+            Exit::NeedsOperator,
             format_args!(
                 "the data directory {} belongs to cluster {} ({}), not to {id}. Correct --data-dir, or --cluster or KAPU_CLUSTER",
                 config.data_dir.display(),
@@ -251,6 +259,7 @@ fn not_started(error: StartError) -> Failure {
             | StorageError::Newer { .. }
             | StorageError::Mismatch { .. },
         )
+        | StartError::Config(ConfigError::LocalPeerAddress { .. })
         | StartError::TooOld(_)
         | StartError::Strangers { .. }
         | StartError::NoPeerListener { .. } => Exit::NeedsOperator,

@@ -155,7 +155,7 @@ async fn the_id_of_a_cluster_is_accepted_by_its_nodes_and_founds_no_other_one() 
         .await;
     let own = single.cluster_id(&[]).await;
     single
-        .refuses_with(2, &["--cluster", other], &["belongs to cluster kapu", &own, other])
+        .refuses_with(78, &["--cluster", other], &["belongs to cluster kapu", &own, other])
         .await;
     assert_eq!(single.cluster_id(&["--cluster", &own]).await, own);
 }
@@ -180,6 +180,22 @@ async fn the_directory_of_another_node_cluster_number_of_partitions_or_engine_is
         .refuses_with(78, &["--log-engine", "redb"], &["--log-engine ring", "to redb"])
         .await;
     single.starts().await;
+}
+
+/// Symptom: with `--join`, the node ignored the name of the cluster. Without it, the refused start stored its first
+/// token, and a later recovery skipped to that token.
+#[tokio::test]
+async fn a_start_for_another_cluster_neither_joins_nor_stores_its_first_token() {
+    let single = Single::used().await;
+    let (member, own) = (free_address(), free_address());
+    for flags in [["--cluster", "blue"], ["--partitions", "8"]] {
+        let joins = [&flags[..], &["--join", &member, "--peer-listen", &own]].concat();
+        single.refuses_with(78, &joins, &["was created for"]).await;
+    }
+    let flags = ["--cluster", "blue", "--first-token", "1000"];
+    single.refuses_with(78, &flags, &["was created for"]).await;
+    let env = Env::system(&single.data()).expect("a data directory");
+    assert_eq!(storage::stored_first_token(&env), Ok(None));
 }
 
 #[tokio::test]
@@ -504,8 +520,8 @@ async fn a_recovery_knows_a_first_token_that_is_not_in_the_log() {
     let single = Single::used().await;
     // This start fails before it writes an entry.
     let first = 1_u64 << 60;
-    let flags = ["--first-token", &first.to_string(), "--partitions", "8"];
-    single.refuses(&flags, &["partitions 8"]).await;
+    let flags = ["--first-token", &first.to_string(), "--log-engine", "redb"];
+    single.refuses_with(78, &flags, &["to redb"]).await;
     let recover = ["recover", "--yes", "--pause=1ms", "--data-dir"];
     let output = run(kapu().args(recover).arg(single.data())).await;
     assert!(output.status.success(), "{}", stderr(&output));

@@ -252,10 +252,15 @@ async fn a_node_with_data_does_not_join_another_cluster() {
     let mut alone = Cluster::start(1).await;
     alone.kill(NodeId(1));
     let mut cluster = Cluster::start(3).await;
-    std::fs::rename(alone.data_dir(NodeId(1)), cluster.data_dir(NodeId(4))).expect("no process uses the directory");
-    cluster.add(4, NodeId(1));
-    assert_eq!(cluster.exit(NodeId(4)).await, Some(1), "{}", cluster.log(NodeId(4)));
-    let log = cluster.log(NodeId(4));
+    // The node keeps its id. Another one would be refused before the cluster is contacted.
+    let id = NodeId(1);
+    cluster.kill(id);
+    std::fs::remove_dir_all(cluster.data_dir(id)).expect("no process uses the directory");
+    std::fs::rename(alone.data_dir(id), cluster.data_dir(id)).expect("no process uses the directory");
+    let member = cluster.endpoint(NodeId(2)).to_owned();
+    cluster.start_joining(id, &member);
+    assert_eq!(cluster.exit(id).await, Some(1), "{}", cluster.log(id));
+    let log = cluster.log(id);
     assert!(log.contains("choose an empty data directory"), "{log}");
 }
 

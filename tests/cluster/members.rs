@@ -67,7 +67,7 @@ async fn a_member_does_not_join_again_with_another_number_of_partitions() {
     ];
     let output = run(cluster.at(&line).arg(cluster.data_dir(NodeId(1)))).await;
     assert!(
-        stderr(&output).contains("has 4 partitions, not 64"),
+        stderr(&output).contains("created for partitions 4, and this node was started for partitions 64"),
         "{}",
         stderr(&output)
     );

@@ -219,8 +219,14 @@ async fn check_cluster(client: &Client, config: &ServeConfig) -> Result<(), Fail
         .map(|status| status.partitions.len())
         .max()
         .unwrap_or_default();
-    if config.given.partitions && partitions != config.node.partitions as usize {
-        return Err(other_partitions(partitions, config.node.partitions));
+    let given = config.node.partitions;
+    if config.given.partitions && partitions != given as usize {
+        return Err(Failure::new(
+            Exit::Usage,
+            format_args!(
+                "the cluster has {partitions} partitions, not {given}; leave out --partitions when a node joins. Only `kapu restore --partitions` changes the number"
+            ),
+        ));
     }
     let nodes: Vec<_> = statuses().flat_map(|status| &status.nodes).collect();
     check_reachable(&config.node.peer_address, nodes.iter().map(|node| &node.peer_address))?;
@@ -230,16 +236,6 @@ async fn check_cluster(client: &Client, config: &ServeConfig) -> Result<(), Fail
         );
     }
     Ok(())
-}
-
-/// The failure if `--partitions` differs from the number of the cluster.
-pub fn other_partitions(partitions: usize, given: u32) -> Failure {
-    Failure::new(
-        Exit::Usage,
-        format_args!(
-            "the cluster has {partitions} partitions, not {given}; leave out --partitions when a node joins. Only `kapu restore --partitions` changes the number"
-        ),
-    )
 }
 
 /// Checks that this node can listen on its addresses. Without this check, a start that fails at a busy port could leave
