@@ -190,7 +190,7 @@ fn leads_to(address: &str, listen: &str) -> bool {
 }
 
 /// Fills in missing settings from the data directory, so that a node can be restarted without the settings with which
-/// it was created. Refuses given settings that differ from the stored ones.
+/// it was created. Refuses a cluster, a node id or a number of partitions that differs from the stored one.
 fn with_stored(mut config: ServeConfig, env: &Env) -> Result<ServeConfig, Failure> {
     let home = storage::home(env).map_err(|error| not_started(error.into()))?;
     // Without this check, the flag on an empty directory would found a new cluster.
@@ -223,7 +223,7 @@ fn with_stored(mut config: ServeConfig, env: &Env) -> Result<ServeConfig, Failur
         partitions: node.partitions,
         ..home
     };
-    // The start checks this, too. But by then `--first-token` is stored, and `--join` has replaced the given values.
+    // `NodeBuilder::start` checks these too late: after `--first-token` is stored, and `--join` has replaced them.
     if wanted != home {
         storage::check_home(env, &wanted).map_err(|error| not_started(error.into()))?;
     }

@@ -225,8 +225,8 @@ impl Holds {
         }
     }
 
-    /// Adds a hold, or changes nothing and returns the invariant that it would break. A start calls this for each saved
-    /// hold, so it searches each index only once.
+    /// Adds a hold, or changes nothing and returns the invariant that it would break. Searches each index only once,
+    /// because a starting node calls this function for every saved hold.
     pub fn try_insert(&mut self, resource: Resource, hold: Hold) -> Result<(), &'static str> {
         let entry = self.by_name.entry(resource);
         if let Entry::Occupied(entry) = &entry {

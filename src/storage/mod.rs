@@ -324,7 +324,7 @@ pub enum StorageError {
         /// The level.
         level: u64,
     },
-    /// The directory belongs to another node or cluster.
+    /// The directory does not match the settings or this version of kapu. A restart does not help.
     #[error("{file} {reason}")]
     Mismatch {
         /// The file.

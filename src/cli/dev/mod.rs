@@ -56,7 +56,7 @@ pub struct DevArgs {
     /// The number of partitions
     #[arg(long, env = "KAPU_PARTITIONS", value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::PARTITIONS_MAX)))]
     partitions: Option<u32>,
-    /// How the nodes store the log: ring, redb or sqlite [default: ring]
+    /// How the nodes store the log: ring, redb or sqlite [default: the engine of --data-dir, or ring]
     #[arg(long, env = "KAPU_LOG_ENGINE", value_name = "NAME")]
     log_engine: Option<LogEngine>,
     /// Use TLS and authentication, with the files of `kapu certs` in DIR/certs; also sets KAPU_TLS_DIR

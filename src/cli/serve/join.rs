@@ -99,6 +99,7 @@ pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) ->
 fn not_joined(error: JoinError) -> Failure {
     match error {
         JoinError::Start(error) => not_started(error),
+        // These depend on the node that has replied, so another attempt may succeed.
         JoinError::Refused(_) | JoinError::OtherCluster { .. } => Failure::new(Exit::No, error),
     }
 }
