@@ -10,8 +10,8 @@ use rand::TryRng as _;
 use rand::rngs::SysRng;
 use tokio::runtime::Handle;
 
-use crate::clock::SystemClock;
-use crate::env::{Disk, Env, Network, TokioSpawn};
+use crate::clock::{BoxFuture, SystemClock};
+use crate::env::{Disk, Env, Network, Spawn, TokioSpawn};
 use crate::network::{GrpcNetwork, MemoryNetwork};
 use crate::storage::MemoryDisk;
 use crate::storage::file::FileDisk;
@@ -37,10 +37,29 @@ impl Env {
     /// The same with a network and an empty disk in memory. Clones share the disk, so a stopped node can be started
     /// again in a clone.
     ///
+    /// The node starts no threads. If you give it a disk or a storage that blocks, set `spawn` to [`TokioSpawn`].
+    ///
     /// # Errors
     /// If the system cannot provide random numbers.
     pub fn memory(network: &MemoryNetwork) -> io::Result<Self> {
-        here(Arc::new(network.clone()), Arc::new(MemoryDisk::default()))
+        Ok(Self {
+            spawn: Arc::new(TasksOnly),
+            ..here(Arc::new(network.clone()), Arc::new(MemoryDisk::default()))?
+        })
+    }
+}
+
+/// Runs the writers of a disk in memory as tasks, because they never block. A busy machine could delay the thread of a
+/// writer while the node runs on. The node would then conclude that its disk hangs, and give up its leadership.
+struct TasksOnly;
+
+impl Spawn for TasksOnly {
+    fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) {
+        TokioSpawn.spawn(name, future);
+    }
+
+    fn spawn_blocking(&self, name: &'static str, future: BoxFuture<'static, ()>) {
+        self.spawn(name, future);
     }
 }
 

@@ -244,3 +244,14 @@ async fn settings_that_cannot_be_used_are_refused_before_anything_is_opened() {
     assert!(matches!(refused.err(), Some(StartError::Config(_))));
     assert_eq!(disk.open("log.redb").unwrap().len().unwrap(), 0);
 }
+
+/// Symptom: tests failed with `Unknown` on a busy machine. Cause: the thread that wrote the leader's log did not run
+/// for an election timeout, while the other nodes did. So the leader stepped down, as it must if its disk hangs.
+#[tokio::test]
+async fn a_disk_in_memory_is_written_by_the_runtime_of_its_node() {
+    let world = Env::memory(&MemoryNetwork::default()).unwrap();
+    let (sender, writer) = tokio::sync::oneshot::channel();
+    let report = async move { sender.send(std::thread::current().id()).unwrap() };
+    world.spawn.spawn_blocking("writer", Box::pin(report));
+    assert_eq!(writer.await, Ok(std::thread::current().id()));
+}

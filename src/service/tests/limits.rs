@@ -149,7 +149,8 @@ fn is_locked(answer: &Result<Outcome, RequestError>) -> bool {
 async fn a_node_at_its_limit_grants_nothing_new_and_does_everything_else() {
     let cluster = Cluster::start(None).await;
     for number in 0..LOCKS_MAX {
-        assert!(is_locked(&cluster.lock(number, "alice").await), "lock {number}");
+        let answer = cluster.lock(number, "alice").await;
+        assert!(is_locked(&answer), "lock {number}: {answer:?}");
     }
     let full = Err(Full::Node((LOCKS_MAX * LOCK_BYTES) as u64).into());
     assert_eq!(cluster.lock(LOCKS_MAX, "alice").await, full);
@@ -178,7 +179,8 @@ async fn a_node_at_its_limit_grants_nothing_new_and_does_everything_else() {
 async fn a_limit_outlives_its_leader_and_a_restart() {
     let mut cluster = Cluster::start(None).await;
     for number in 0..LOCKS_MAX {
-        assert!(is_locked(&cluster.lock(number, "alice").await), "lock {number}");
+        let answer = cluster.lock(number, "alice").await;
+        assert!(is_locked(&answer), "lock {number}: {answer:?}");
     }
     let full = Err(Full::Node((LOCKS_MAX * LOCK_BYTES) as u64).into());
     for _ in 0..3 {
