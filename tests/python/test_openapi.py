@@ -30,6 +30,16 @@ def test_the_description_is_valid(follower):
     schemathesis.openapi.from_dict(follower.get("/openapi.json").json()).validate()
 
 
+def test_each_call_says_which_error_may_have_taken_effect(follower):
+    """Symptom: 503 and 504 were both 5XX, so a generated client had one error for them."""
+    description = follower.get("/openapi.json").json()
+    for call in (call for path in description["paths"].values() for call in path.values()):
+        for status in "4XX", "503", "504":
+            name = call["responses"][status]["$ref"].rpartition("/")[2]
+            text = description["components"]["responses"][name]["description"]
+            assert "urn:kapu:" in text and ("may have taken effect" in text) == (status == "504")
+
+
 def test_the_replies_match_the_openapi_description(follower, tmp_path):
     folder = Path(__file__).parent
     command = [sys.executable, "-m", "schemathesis.cli", "--config-file", folder / "schemathesis.toml"]

@@ -88,8 +88,7 @@ pub fn router() -> Router {
             // OpenAPI 3.1 requires a description.
             "The call has succeeded".clone_into(&mut success.description);
         }
-        let responses = ["4XX", "5XX"].map(|codes| (codes.to_owned(), errors.clone().into()));
-        call.responses.responses.extend(responses);
+        call.responses.responses.extend(errors.clone());
     }
     let token = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
     description

@@ -5,7 +5,7 @@ use http::StatusCode;
 use http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
 use serde::Serialize;
 use utoipa::ToSchema;
-use utoipa::openapi::{Content, OpenApi, Ref, ResponseBuilder};
+use utoipa::openapi::{self, Content, OpenApi, Ref, RefOr, ResponseBuilder};
 
 use super::Json;
 use super::queries::Holder;
@@ -90,18 +90,24 @@ impl IntoResponse for Problem {
     }
 }
 
-/// Adds the errors to the description, and returns a reference to them.
-pub fn describe(description: &mut OpenApi) -> Ref {
-    let kinds = KINDS.map(|(_, status, name, title)| format!("- {status} `urn:kapu:{name}`: {title}."));
-    let content = Content::new(Some(Ref::from_schema_name("Problem")));
-    let response = ResponseBuilder::new()
-        .description(kinds.join("\n"))
-        .content(MEDIA_TYPE, content);
-    let components = description.components.get_or_insert_default();
-    components
-        .responses
-        .insert("Problem".to_owned(), response.build().into());
-    Ref::from_response_name("Problem")
+/// Adds the errors to the description. Returns each status, or range of them, with a reference to its response. 503
+/// and 504 are separate, because a generated client must know whether its call may have taken effect.
+pub fn describe(description: &mut OpenApi) -> [(String, RefOr<openapi::Response>); 3] {
+    let responses = &mut description.components.get_or_insert_default().responses;
+    let groups = [
+        ("4XX", 400..=499, "Refused"),
+        ("503", 503..=503, "Unavailable"),
+        ("504", 504..=504, "Unknown"),
+    ];
+    groups.map(|(key, statuses, group)| {
+        let kinds = KINDS.iter().filter(|(_, status, ..)| statuses.contains(status));
+        let lines = kinds.map(|(_, status, name, title)| format!("- {status} `urn:kapu:{name}`: {title}.\n"));
+        let response = ResponseBuilder::new()
+            .description(lines.collect::<String>())
+            .content(MEDIA_TYPE, Content::new(Some(Ref::from_schema_name("Problem"))));
+        responses.insert(group.to_owned(), response.build().into());
+        (key.to_owned(), Ref::from_response_name(group).into())
+    })
 }
 
 impl From<InvalidInput> for Problem {
