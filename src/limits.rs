@@ -364,6 +364,9 @@ pub const CLIENT_CONNECTIONS_MAX: usize = 64 * 1024;
 /// The maximum number of peer connections of a node: two for each peer (frames, and forwarded requests), and broken
 /// ones that are not detected yet.
 pub const PEER_CONNECTIONS_MAX: usize = 512;
+/// The lowest descriptor limit with which `kapu serve` starts. Accepted connections may use three quarters of it. The
+/// rest must hold the files, the listeners, the runtime, and the connections to two peers.
+pub const DESCRIPTORS_MIN: usize = 96;
 /// The file descriptors that are reserved for peer connections, files, listeners and the runtime.
 pub const DESCRIPTORS_RESERVED: usize = 2 * PEER_CONNECTIONS_MAX;
 /// The maximum time in which a new connection must start HTTP, in milliseconds. After that it is closed.

@@ -15,7 +15,9 @@ use crate::cli::fail_stop::FailStop;
 use crate::cli::settings::ServeConfig;
 use crate::clock::BoxFuture;
 use crate::env::{Env, TokioSpawn};
+use crate::limits::DESCRIPTORS_MIN;
 use crate::network::GrpcNetwork;
+use crate::server::descriptors_max;
 use crate::service::LockHandle;
 use crate::status::Findings;
 
@@ -56,7 +58,10 @@ fn no_entropy(error: impl Display) -> Failure {
 
 /// Raises the soft limit of file descriptors to the hard limit. The default soft limit is low only for old programs
 /// that use `select`.
-pub fn raise_descriptor_limit() {
+///
+/// # Errors
+/// [`Failure`] if the limit is still too low for a node.
+pub fn raise_descriptor_limit() -> Result<(), Failure> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: maximum,
@@ -64,6 +69,16 @@ pub fn raise_descriptor_limit() {
     };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
         tracing::debug!("cannot raise the limit of file descriptors from {current:?}: {error}");
+    }
+    match descriptors_max() {
+        DESCRIPTORS_MIN.. => Ok(()),
+        limit => Err(Failure::new(
+            Exit::Usage,
+            format_args!(
+                "this process may open only {limit} files, but a node needs at least {DESCRIPTORS_MIN}. Raise the hard \
+                 limit (`ulimit -Hn`, or LimitNOFILE in systemd), for example to 65536"
+            ),
+        )),
     }
 }
 

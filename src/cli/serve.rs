@@ -88,7 +88,7 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     let (with_parent, log_format) = (args.exit_with_parent, global.log_format);
     let config = args.resolve(global)?;
     logging::start(log_format, logging::FILTER_NODE, config.security.audit_log.as_deref())?;
-    seams::raise_descriptor_limit();
+    seams::raise_descriptor_limit()?;
     if !cfg!(feature = "otlp") && std::env::var_os("OTEL_EXPORTER_OTLP_ENDPOINT").is_some() {
         tracing::warn!("OTEL_EXPORTER_OTLP_ENDPOINT is set, but only a build with `--features otlp` sends traces");
     }

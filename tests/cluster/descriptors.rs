@@ -1,5 +1,7 @@
 //! More connections than the limit of open files of a node.
 
+use kapu::limits::DESCRIPTORS_MIN;
+use kapu::types::NodeId;
 use tokio::net::TcpStream;
 
 use crate::harness::Cluster;
@@ -33,4 +35,21 @@ async fn a_rolling_restart_succeeds_while_more_clients_connect_than_a_node_may_o
     }
     cluster.ready().await;
     drop(connections);
+}
+
+/// Symptom: with a limit of 7, the node panicked. With 14, it started, but had no room for connections.
+#[tokio::test]
+async fn a_node_needs_a_minimum_of_descriptors() {
+    let (mut cluster, id) = (Cluster::planned(1, 1), NodeId(1));
+    let minimum = u32::try_from(DESCRIPTORS_MIN).unwrap();
+    for count in [7, minimum - 1] {
+        cluster.start_with_few_descriptors(id, count);
+        let (code, log) = (cluster.exit(id).await, cluster.log(id));
+        assert!(
+            code == Some(2) && log.contains(&format!("only {count} files")),
+            "{code:?}: {log}"
+        );
+    }
+    cluster.start_with_few_descriptors(id, minimum);
+    cluster.ready().await;
 }
