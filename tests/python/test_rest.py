@@ -234,6 +234,14 @@ def test_a_wrong_field_is_invalid_input(follower, name, wrong):
     assert problem(follower.post("/v1/lock", **body)) == (400, "invalid-input")
 
 
+def test_a_call_with_a_body_refuses_a_query_string(follower, name):
+    """Symptom: an unlock ignored the wrong fencing token in its query string, and freed the lock."""
+    token = success(lock(follower, name, "a"))["fencing_token"]
+    reply = follower.post(f"/v1/unlock?fencing_token={token + 1}", resource=name, owner="a")
+    assert reply.status_code == 400 and "JSON body" in reply.json()["detail"]
+    assert follower.holder(name)["fencing_token"] == token
+
+
 def test_a_time_may_be_written_with_a_point_but_must_be_whole(follower, name):
     assert success(lock(follower, name, "a", 60.0 * 1000, wait_ms=0.0, lock_delay_ms=1e3))["expires_in_ms"] == 60_000
     for wrong in 1500.5, -1.0, 1e30:

@@ -25,7 +25,14 @@ impl<T: DeserializeOwned, S: Sync> FromRequest<S> for Json<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
-        parse(&read(request).await?).map(Self)
+        let has_query = request.uri().query().is_some_and(|query| !query.is_empty());
+        let body = read(request).await?;
+        // Otherwise an unlock would ignore `?fencing_token=7`, and could end another hold.
+        if has_query {
+            let detail = "this call takes no query string; send all its fields in the JSON body";
+            return Err(Problem::new(Kind::InvalidInput, detail));
+        }
+        parse(&body).map(Self)
     }
 }
 
