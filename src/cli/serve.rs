@@ -27,7 +27,7 @@ use crate::config::{ConfigError, NodeConfig};
 use crate::env::{Env, Spawn, TokioSpawn};
 use crate::limits;
 use crate::network::GrpcNetwork;
-use crate::node::{Node, NodeFailure, StartError};
+use crate::node::{Node, NodeFailure, StartError, check_settings};
 use crate::service::LockHandle;
 use crate::status::Findings;
 use crate::storage::{self, Home, StorageError};
@@ -117,7 +117,7 @@ async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> 
     let credentials = security.credentials.clone();
     let network = GrpcNetwork::new(security, config.peer_protocol);
     let env = seams::node_env(network.clone(), &config.data_dir)?;
-    let config = with_stored(config, &env)?;
+    let config = with_stored(config, &env).await?;
     advise_on_address(&config.node);
     let announcing = discover::announcing(&config)?;
     let node = tokio::select! {
@@ -191,7 +191,7 @@ fn leads_to(address: &str, listen: &str) -> bool {
 
 /// Fills in missing settings from the data directory, so that a node can be restarted without the settings with which
 /// it was created. Refuses a cluster, a node id or a number of partitions that differs from the stored one.
-fn with_stored(mut config: ServeConfig, env: &Env) -> Result<ServeConfig, Failure> {
+async fn with_stored(mut config: ServeConfig, env: &Env) -> Result<ServeConfig, Failure> {
     let home = storage::home(env).map_err(|error| not_started(error.into()))?;
     // Without this check, the flag on an empty directory would found a new cluster.
     if home.is_none() && config.node.ignore_refusal {
@@ -217,17 +217,19 @@ fn with_stored(mut config: ServeConfig, env: &Env) -> Result<ServeConfig, Failur
         let own = (home.node_id, node.peer_address.clone());
         node.voters = node.voters.iter().map(|_| own.clone()).collect();
     }
-    let wanted = Home {
-        cluster: node.cluster.clone(),
-        node_id: node.node_id,
-        partitions: node.partitions,
-        ..home
-    };
-    // `NodeBuilder::start` checks these too late: after `--first-token` is stored, and `--join` has replaced them.
-    if wanted != home {
-        storage::check_home(env, &wanted).map_err(|error| not_started(error.into()))?;
+    // The start checks the settings, too. But before that, a join overwrites the name and the partitions, and
+    // `join::start` stores the first token.
+    let differs = (&node.cluster, node.node_id, node.partitions) != (&home.cluster, home.node_id, home.partitions);
+    if differs || has_new_first_token(&config, env)? {
+        check_settings(env, &config.node).await.map_err(not_started)?;
     }
     Ok(config)
+}
+
+/// The flag often stays in the settings. Later starts then need not read the log twice.
+fn has_new_first_token(config: &ServeConfig, env: &Env) -> Result<bool, Failure> {
+    let stored = || storage::stored_first_token(env).map_err(|error| not_started(error.into()));
+    Ok(config.first_token.0 > 1 && Some(config.first_token) > stored()?)
 }
 
 /// Clients identify a cluster by its id in `KAPU_CLUSTER`, so a node may be started with the same variable. Then its

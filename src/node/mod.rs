@@ -142,6 +142,7 @@ pub use join::{JoinError, OnProgress};
 use mailboxes::Mailboxes;
 pub use recovery::{RecoverError, check_recovery, recover, stored_home};
 pub use restore::{InitialState, restore};
+pub use start::check_settings;
 
 /// A running node. Call [`Node::stop`] or [`Node::close`]: if it is only dropped, its files stay open as long as a
 /// handle exists.

@@ -216,26 +216,12 @@ async fn open_storage(
     own: Option<OpenStorage>,
     failure: &FailureCell,
 ) -> Result<storage::Opened, StartError> {
-    let identity = storage::Identity {
-        cluster: config.cluster.clone(),
-        node_id: config.node_id,
-        partitions: config.partitions,
-        membership: Membership::of_voters(config.voters.clone()),
-    };
     let cell = failure.clone();
     let on_failure: FailureHandler = Arc::new(move |error| cell.set(NodeFailure::Storage(error)));
     if let Some(open) = own {
-        return Ok(open(&identity, on_failure)?);
+        return Ok(open(&identity(config), on_failure)?);
     }
-    let open = |purpose| {
-        let options = storage::Options {
-            log_engine: config.log_engine,
-            log_blobs_max: config.log_blobs_max,
-            purpose,
-            ..storage::Options::default()
-        };
-        storage::open_with(env, &identity, Arc::clone(&on_failure), options)
-    };
+    let open = |purpose| open_directory(env, config, purpose, Arc::clone(&on_failure));
     let check = async || checks::check_before_start(config, open(Purpose::Inspect)?).await;
     if config.ignore_refusal {
         check().await?;
@@ -256,6 +242,39 @@ async fn open_storage(
          where N is greater than every token that was granted"
     );
     Ok(open(Purpose::RunOnCopy)?)
+}
+
+/// Checks `config` against the data directory of a member, without counting a start. This reads the log.
+///
+/// # Errors
+/// [`StartError`] for the first setting that does not fit, or if the directory cannot be read.
+pub async fn check_settings(env: &Env, config: &NodeConfig) -> Result<(), StartError> {
+    let opened = open_directory(env, config, Purpose::Inspect, Arc::new(drop))?;
+    checks::check_before_start(config, opened).await.map(drop)
+}
+
+fn open_directory(
+    env: &Env,
+    config: &NodeConfig,
+    purpose: Purpose,
+    on_failure: FailureHandler,
+) -> Result<storage::Opened, StorageError> {
+    let options = storage::Options {
+        log_engine: config.log_engine,
+        log_blobs_max: config.log_blobs_max,
+        purpose,
+        ..storage::Options::default()
+    };
+    storage::open_with(env, &identity(config), on_failure, options)
+}
+
+fn identity(config: &NodeConfig) -> storage::Identity {
+    storage::Identity {
+        cluster: config.cluster.clone(),
+        node_id: config.node_id,
+        partitions: config.partitions,
+        membership: Membership::of_voters(config.voters.clone()),
+    }
 }
 
 /// What this node says of itself to its peers.

@@ -36,9 +36,7 @@ use bytes::Bytes;
 pub use self::log::LastCommit;
 pub use self::memory_disk::MemoryDisk;
 pub(crate) use self::open::fit_log;
-pub use self::open::{
-    Home, Identity, Opened, Options, Purpose, admit, check_home, file_names, home, open, open_with, prepare,
-};
+pub use self::open::{Home, Identity, Opened, Options, Purpose, admit, file_names, home, open, open_with, prepare};
 pub use self::origin::{Founded, Origin};
 pub use self::recovery::{
     begin_recovery, end_recovery, is_recovering, is_refused_by_any_peer, remember_first_token, stored_first_token,

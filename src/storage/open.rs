@@ -167,7 +167,12 @@ pub fn home(env: &Env) -> Result<Option<Home>, StorageError> {
 /// # Errors
 /// As [`open`], and [`StorageError::Mismatch`] if the directory belongs to another node.
 pub fn admit(env: &Env, home: &Home) -> Result<(), StorageError> {
-    let identity = identity_of(home);
+    let identity = Identity {
+        cluster: home.cluster.clone(),
+        node_id: home.node_id,
+        partitions: home.partitions,
+        membership: Membership::default(),
+    };
     change_meta(env, |meta| {
         begin(env, meta)?;
         if meta.home()?.is_some() {
@@ -184,23 +189,6 @@ pub fn admit(env: &Env, home: &Home) -> Result<(), StorageError> {
         }
         meta.bind(&identity)
     })
-}
-
-/// Checks the cluster name, the node id and the number of partitions of the data directory of a member.
-///
-/// # Errors
-/// As [`admit`].
-pub fn check_home(env: &Env, home: &Home) -> Result<(), StorageError> {
-    change_meta(env, |meta| meta.check(&identity_of(home)))
-}
-
-fn identity_of(home: &Home) -> Identity {
-    Identity {
-        cluster: home.cluster.clone(),
-        node_id: home.node_id,
-        partitions: home.partitions,
-        membership: Membership::default(),
-    }
 }
 
 /// Changes the metadata in the log's file, while no node runs on it.

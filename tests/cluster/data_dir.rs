@@ -198,6 +198,23 @@ async fn a_start_for_another_cluster_neither_joins_nor_stores_its_first_token() 
     assert_eq!(storage::stored_first_token(&env), Ok(None));
 }
 
+/// Symptom: two clusters had the default name. A start on the wrong directory was refused for its `--peers`, but a
+/// later recovery of that directory skipped to its first token.
+#[tokio::test]
+async fn only_a_start_with_the_right_settings_stores_its_first_token() {
+    let single = Single::used().await;
+    let stored = || storage::stored_first_token(&Env::system(&single.data()).expect("a data directory"));
+    let peers = format!("--peers=1={},7={}", free_address(), free_address());
+    for (flag, reason) in [(&*peers, "never had the nodes 7"), ("--log-engine=redb", "to redb")] {
+        single
+            .refuses_with(78, &["--node-id=1", "--first-token=1000", flag], &[reason])
+            .await;
+        assert_eq!(stored(), Ok(None));
+    }
+    single.cluster_id(&["--first-token=1000"]).await;
+    assert_eq!(stored(), Ok(Some(kapu::types::FencingToken(1000))));
+}
+
 #[tokio::test]
 async fn a_directory_in_use_is_refused_and_its_user_goes_on() {
     let single = Single::new();
@@ -518,10 +535,14 @@ async fn a_recovery_keeps_the_saved_locks_of_lost_commits() {
 #[tokio::test]
 async fn a_recovery_knows_a_first_token_that_is_not_in_the_log() {
     let single = Single::used().await;
-    // This start fails before it writes an entry.
+    let mut node = single.start().await;
+    node.signal(Signal::KILL);
+    node.exit().await;
+    let single = single.copy();
+    // This start has the right settings, but fails before it writes an entry.
     let first = 1_u64 << 60;
-    let flags = ["--first-token", &first.to_string(), "--log-engine", "redb"];
-    single.refuses_with(78, &flags, &["to redb"]).await;
+    let flags = ["--first-token", &first.to_string()];
+    single.refuses_with(78, &flags, &["is a copy"]).await;
     let recover = ["recover", "--yes", "--pause=1ms", "--data-dir"];
     let output = run(kapu().args(recover).arg(single.data())).await;
     assert!(output.status.success(), "{}", stderr(&output));
