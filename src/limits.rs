@@ -364,8 +364,8 @@ pub const CLIENT_CONNECTIONS_MAX: usize = 64 * 1024;
 /// The maximum number of peer connections of a node: two for each peer (frames, and forwarded requests), and broken
 /// ones that are not detected yet.
 pub const PEER_CONNECTIONS_MAX: usize = 512;
-/// The lowest descriptor limit with which `kapu serve` starts. Accepted connections may use three quarters of it. The
-/// rest must hold the files, the listeners, the runtime, and the connections to two peers.
+/// The lowest descriptor limit with which `kapu serve` starts. It is enough for a cluster of three nodes. A larger
+/// cluster needs more, because each peer takes about four descriptors.
 pub const DESCRIPTORS_MIN: usize = 96;
 /// The file descriptors that are reserved for peer connections, files, listeners and the runtime.
 pub const DESCRIPTORS_RESERVED: usize = 2 * PEER_CONNECTIONS_MAX;

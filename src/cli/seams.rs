@@ -58,10 +58,7 @@ fn no_entropy(error: impl Display) -> Failure {
 
 /// Raises the soft limit of file descriptors to the hard limit. The default soft limit is low only for old programs
 /// that use `select`.
-///
-/// # Errors
-/// [`Failure`] if the limit is still too low for a node.
-pub fn raise_descriptor_limit() -> Result<(), Failure> {
+pub fn raise_descriptor_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: maximum,
@@ -70,13 +67,20 @@ pub fn raise_descriptor_limit() -> Result<(), Failure> {
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
         tracing::debug!("cannot raise the limit of file descriptors from {current:?}: {error}");
     }
+}
+
+/// Checks that this process may open enough files for a node.
+///
+/// # Errors
+/// [`Failure`] with the limit, and how to raise it.
+pub fn check_descriptor_limit() -> Result<(), Failure> {
     match descriptors_max() {
         DESCRIPTORS_MIN.. => Ok(()),
         limit => Err(Failure::new(
-            Exit::Usage,
+            Exit::NeedsOperator,
             format_args!(
-                "this process may open only {limit} files, but a node needs at least {DESCRIPTORS_MIN}. Raise the hard \
-                 limit (`ulimit -Hn`, or LimitNOFILE in systemd), for example to 65536"
+                "this process may open only {limit} files, but a node needs at least {DESCRIPTORS_MIN}, and more in a \
+                 large cluster. Raise the hard limit (`ulimit -Hn`, or LimitNOFILE in systemd), for example to 65536"
             ),
         )),
     }

@@ -88,7 +88,8 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     let (with_parent, log_format) = (args.exit_with_parent, global.log_format);
     let config = args.resolve(global)?;
     logging::start(log_format, logging::FILTER_NODE, config.security.audit_log.as_deref())?;
-    seams::raise_descriptor_limit()?;
+    seams::raise_descriptor_limit();
+    seams::check_descriptor_limit()?;
     if !cfg!(feature = "otlp") && std::env::var_os("OTEL_EXPORTER_OTLP_ENDPOINT").is_some() {
         tracing::warn!("OTEL_EXPORTER_OTLP_ENDPOINT is set, but only a build with `--features otlp` sends traces");
     }
@@ -259,13 +260,16 @@ fn not_started(error: StartError) -> Failure {
             | StorageError::Refused { .. }
             | StorageError::Copied { .. }
             | StorageError::Newer { .. }
+            | StorageError::NoSqlite { .. }
             | StorageError::Mismatch { .. },
         )
         | StartError::Config(ConfigError::LocalPeerAddress { .. })
         | StartError::TooOld(_)
         | StartError::Strangers { .. }
         | StartError::NoPeerListener { .. } => Exit::NeedsOperator,
-        _ => Exit::No,
+        StartError::Storage(StorageError::InUse { .. } | StorageError::Io { .. })
+        | StartError::Config(_)
+        | StartError::Network(_) => Exit::No,
     };
     Failure::new(exit, error)
 }
@@ -370,6 +374,17 @@ mod tests {
             ("a.example:2071", "0.0.0.0:2072", false),
         ] {
             assert_eq!(leads_to(address, listen), expected, "{address} {listen}");
+        }
+    }
+
+    /// The tests with real nodes cannot reach these errors: they have SQLite, and use only loopback addresses.
+    #[test]
+    fn a_restart_does_not_help_without_sqlite_or_with_an_unreachable_address() {
+        let directory = "data".to_owned();
+        let (own, other) = ("127.0.0.1:1".to_owned(), "a.example:1".to_owned());
+        let unreachable = ConfigError::LocalPeerAddress { own, other };
+        for error in [StorageError::NoSqlite { directory }.into(), unreachable.into()] {
+            assert_eq!(not_started(error).exit, Exit::NeedsOperator);
         }
     }
 

@@ -57,13 +57,8 @@ impl LogEngine {
             Self::Sqlite => Box::new(super::sqlite::SqliteBlobs::open(disk, storage_id, first.seq)?),
             #[cfg(not(feature = "sqlite"))]
             Self::Sqlite => {
-                // The caller would take a `Mismatch` as proof that the file was written.
-                return Err(StorageError::Io {
-                    file: format!("{}/{}", disk.location(), self.file()),
-                    reason:
-                        "this data directory uses SQLite, but this kapu has none; use a build with `--features sqlite`"
-                            .to_owned(),
-                });
+                let directory = disk.location();
+                return Err(StorageError::NoSqlite { directory });
             }
         })
     }

@@ -322,6 +322,12 @@ pub enum StorageError {
         /// The level.
         level: u64,
     },
+    /// The directory uses a log engine that this build does not have.
+    #[error("{directory} uses SQLite, but this kapu has none; use a build with `--features sqlite`")]
+    NoSqlite {
+        /// The data directory.
+        directory: String,
+    },
     /// The directory does not match the settings or this version of kapu. A restart does not help.
     #[error("{file} {reason}")]
     Mismatch {

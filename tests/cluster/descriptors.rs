@@ -46,7 +46,7 @@ async fn a_node_needs_a_minimum_of_descriptors() {
         cluster.start_with_few_descriptors(id, count);
         let (code, log) = (cluster.exit(id).await, cluster.log(id));
         assert!(
-            code == Some(2) && log.contains(&format!("only {count} files")),
+            code == Some(78) && log.contains(&format!("only {count} files")),
             "{code:?}: {log}"
         );
     }

@@ -48,7 +48,9 @@ impl Cause {
     const fn of_storage(error: &StorageError) -> Self {
         match error {
             StorageError::Corrupt { .. } | StorageError::LostCommits { .. } => Self::Corrupt,
-            StorageError::Mismatch { .. } | StorageError::Newer { .. } => Self::Mismatch,
+            StorageError::Mismatch { .. } | StorageError::Newer { .. } | StorageError::NoSqlite { .. } => {
+                Self::Mismatch
+            }
             StorageError::Refused { .. } | StorageError::Copied { .. } => Self::Refused,
             StorageError::InUse { .. } | StorageError::Io { .. } => Self::Storage,
         }
