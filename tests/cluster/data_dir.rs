@@ -167,13 +167,17 @@ async fn the_directory_of_another_node_cluster_number_of_partitions_or_engine_is
         .refuses_with(78, &["--node-id", "2"], &["log.redb", "node id 1", "node id 2"])
         .await;
     single
-        .refuses_with(78, &["--cluster", "blue"], &["log.redb", "kapu", "blue"])
+        .refuses_with(
+            78,
+            &["--cluster", "blue"],
+            &["log.redb", "kapu", "blue", "correct --cluster"],
+        )
         .await;
     single
         .refuses_with(
             78,
             &["--partitions", "8"],
-            &["log.redb", "partitions 16,", "partitions 8"],
+            &["log.redb", "partitions 16,", "partitions 8", "leave out"],
         )
         .await;
     single

@@ -469,17 +469,17 @@ fn describe(identity: &Identity) -> [(&'static str, String, &'static str); 3] {
         (
             "cluster",
             identity.cluster.clone(),
-            "choose the data directory of this cluster, or an empty one",
+            "correct --cluster or KAPU_CLUSTER, or choose the data directory of this cluster",
         ),
         (
             "node_id",
             text(identity.node_id),
-            "correct --node-id, or choose the data directory of this node, or an empty one",
+            "correct --node-id, or choose the data directory of this node",
         ),
         (
             "partitions",
             text(identity.partitions),
-            "the number of partitions is fixed when a cluster is created; only `kapu restore --partitions` changes it",
+            "leave out --partitions. The number is fixed when a cluster is created; only `kapu restore --partitions` changes it",
         ),
     ]
 }
