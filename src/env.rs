@@ -27,7 +27,8 @@ pub fn rng(seed: u64, purpose: &str) -> StdRng {
 pub trait Spawn: Send + Sync {
     /// Runs `future` as a task.
     fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>);
-    /// Runs `future`, which may block: on its own thread in production, and as a task if the disk is in memory.
+    /// Runs `future`, which may block: on its own thread in production, and as a task in the simulation and with
+    /// `Env::memory`.
     fn spawn_blocking(&self, name: &'static str, future: BoxFuture<'static, ()>);
 }
 
