@@ -159,3 +159,8 @@ def test_the_stream_for_keys_is_unimplemented(follower):
     with follower.channel() as channel:
         keys = channel.stream_stream("/KeyValuer/BatchClientKeyValueRequests")(iter([]), timeout=TIMEOUT)
         assert keys.code() == grpc.StatusCode.UNIMPLEMENTED
+
+
+def test_a_query_string_is_ignored(follower, name):
+    body = {"resource": name, "owner": "bWU=", "expiresMs": LONG_MS}
+    poll(lambda: follower.post("/v1/locks/try-lock?gateway=1", **body).json()["type"] == kahuna.LOCKED)

@@ -1,6 +1,6 @@
 //! Kahuna's REST calls below `/v1/locks`.
 
-use axum::extract::Extension;
+use axum::extract::{Extension, FromRequest, Request};
 use axum::routing::{MethodRouter, post};
 use axum::{Router, middleware};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -9,10 +9,19 @@ use serde_json::{Map, Value, json};
 
 use super::{Call, Failure, Operation, Reply, reply};
 use crate::api::Entrance;
-use crate::api::rest::{Json, read_headers};
+use crate::api::rest::{Json, Problem, parse, read, read_headers};
 
 /// The body of a call.
 struct Body(Map<String, Value>);
+
+/// Unlike [`Json`], this ignores a query string, so that existing clients and gateways work unchanged.
+impl<S: Sync> FromRequest<S> for Body {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
+        parse(&read(request).await?).map(Self)
+    }
+}
 
 impl Body {
     /// The field with one of these names, or its default. The case of a name does not matter. Otherwise a call with
@@ -55,7 +64,7 @@ pub fn router() -> Router {
 }
 
 fn route(operation: Operation) -> MethodRouter {
-    post(move |Extension(entrance), Json(fields)| answer(entrance, operation, Body(fields)))
+    post(move |Extension(entrance), body| answer(entrance, operation, body))
 }
 
 async fn answer(entrance: Entrance, operation: Operation, body: Body) -> Json<Value> {

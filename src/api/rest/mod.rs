@@ -30,7 +30,7 @@ use super::entrance::{Answered, CLUSTER_KEY, Entrance, LEADER_KEY};
 use crate::clock::millis;
 use crate::lock::{self, Outcome};
 use crate::service::TIMEOUT_DEFAULT;
-pub use extract::{Json, Params};
+pub use extract::{Json, Params, parse, read};
 use problem::Kind;
 pub use problem::Problem;
 pub use queries::Holder;
