@@ -164,8 +164,8 @@ Example, add a fourth node to them:
 
 `kapu certs` creates these folders. In a network that you trust, give --insecure instead.
 
-Exits with 78 when a restart does not help: its data directory is refused, is corrupt or does not
-match its settings, or its version is too old. Its last message says what to do.
+Exits with 78 when a restart does not help: for example, its data directory is refused, is corrupt
+or does not match its settings, or its version is too old. Its last message says what to do.
 For systemd: RestartPreventExitStatus=78.
 
 A flag overrides its KAPU_* variable, which overrides --config, which overrides the default."

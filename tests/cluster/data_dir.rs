@@ -205,7 +205,7 @@ async fn a_start_for_another_cluster_neither_joins_nor_stores_its_first_token() 
 /// Symptom: two clusters had the default name. A start on the wrong directory was refused for its `--peers`, but a
 /// later recovery of that directory skipped to its first token.
 #[tokio::test]
-async fn only_a_start_with_the_right_settings_stores_its_first_token() {
+async fn a_start_with_wrong_peers_or_a_wrong_engine_stores_no_first_token() {
     let single = Single::used().await;
     let stored = || storage::stored_first_token(&Env::system(&single.data()).expect("a data directory"));
     let peers = format!("--peers=1={},7={}", free_address(), free_address());
