@@ -8,6 +8,7 @@ mod discover;
 mod join;
 mod leaders;
 mod security;
+mod start;
 
 use std::io::Read;
 use std::net::SocketAddr;
@@ -124,7 +125,7 @@ async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> 
     let node = tokio::select! {
         biased;
         _ = signals.next() => return Ok(Exit::Yes),
-        node = join::start(env, &config, &credentials) => node?,
+        node = start::start(env, &config, &credentials) => node?,
     };
     let clients = match Clients::listen(&config, &node, network, warnings.findings.subscribe()).await {
         Ok(clients) => clients,
@@ -151,7 +152,7 @@ async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> 
         biased;
         failure = node.failed() => ended(failure),
         failure = rivals => Err(failure),
-        never = join::settle(&node, &config, &credentials) => match never {},
+        never = start::settle(&node, &config, &credentials) => match never {},
         _ = signals.next() => Ok(Exit::Yes),
         () = parent_gone => Ok(Exit::Yes),
     };
@@ -218,19 +219,11 @@ async fn with_stored(mut config: ServeConfig, env: &Env) -> Result<ServeConfig, 
         let own = (home.node_id, node.peer_address.clone());
         node.voters = node.voters.iter().map(|_| own.clone()).collect();
     }
-    // The start checks the settings, too. But before that, a join overwrites the name and the partitions, and
-    // `join::start` stores the first token.
-    let differs = (&node.cluster, node.node_id, node.partitions) != (&home.cluster, home.node_id, home.partitions);
-    if differs || has_new_first_token(&config, env)? {
+    // The start checks the settings, too. But before that, a join overwrites the name and the partitions.
+    if (&node.cluster, node.node_id, node.partitions) != (&home.cluster, home.node_id, home.partitions) {
         check_settings(env, &config.node).await.map_err(not_started)?;
     }
     Ok(config)
-}
-
-/// The flag often stays in the settings. Later starts then need not read the log twice.
-fn has_new_first_token(config: &ServeConfig, env: &Env) -> Result<bool, Failure> {
-    let stored = || storage::stored_first_token(env).map_err(|error| not_started(error.into()));
-    Ok(config.first_token.0 > 1 && Some(config.first_token) > stored()?)
 }
 
 /// Clients identify a cluster by its id in `KAPU_CLUSTER`, so a node may be started with the same variable. Then its

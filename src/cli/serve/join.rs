@@ -1,6 +1,5 @@
 //! `kapu serve --join`: adds the node to a running cluster.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use super::discover::{Kind, Methods};
@@ -11,17 +10,11 @@ use crate::cli::settings::ServeConfig;
 use crate::client::{Client, ClientError};
 use crate::clock::{Clock as _, SystemClock};
 use crate::config::check_reachable;
-use crate::env::Env;
 use crate::error::CallError;
 use crate::node::{JoinError, Node, NodeBuilder};
 use crate::security::Credentials;
-use crate::server;
-use crate::service;
 use crate::status::NodeStatus;
-use crate::storage;
-
-/// The timeout of a status request to the own client address.
-const OWN_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+use crate::storage::Home;
 
 /// The pause between two attempts to reach the cluster.
 const STATUS_PAUSE: Duration = Duration::from_millis(250);
@@ -31,30 +24,17 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(12);
 /// The pause between two searches.
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 
-/// Starts the node. With `--join`, first waits until the cluster has admitted it.
+/// Waits until the cluster at `endpoints` has admitted the node, and starts it. A member already has a `home`.
 ///
 /// # Errors
 /// [`Failure`] if the node cannot start, or if the cluster refuses it.
-pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) -> Result<Node, Failure> {
-    if let Some(Ok(other)) = status_at_own_address(config, credentials).await {
-        return Err(Failure::new(
-            Exit::Usage,
-            format_args!(
-                "node {} of cluster {} is running at {}, the client address of this node: clients of this node would reach that one. Give the address of \
-                 this node with --advertise",
-                other.node_id, other.cluster, config.node.client_address
-            ),
-        ));
-    }
-    check_ports(config).await?;
-    if config.first_token.0 > 1 {
-        storage::remember_first_token(&env, config.first_token).map_err(|error| not_started(error.into()))?;
-    }
-    let builder = service::builder(env.clone(), config.node.clone(), config.first_token);
-    let Some(endpoints) = &config.join else {
-        return builder.start().await.map_err(not_started);
-    };
-    let home = storage::home(&env).map_err(|error| not_started(error.into()))?;
+pub async fn join(
+    builder: NodeBuilder,
+    home: Option<Home>,
+    endpoints: &[String],
+    config: &ServeConfig,
+    credentials: &Credentials,
+) -> Result<Node, Failure> {
     // A list of plain addresses needs no name of the cluster: the majority of them decides, as for any client.
     let searches = endpoints.iter().any(|text| Kind::split(text).0 != Kind::Address);
     let methods = searches.then(|| Methods::parse(endpoints, config)).transpose()?;
@@ -62,7 +42,7 @@ pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) ->
     let client = match (home, methods) {
         (None, Some(methods)) => search_until_admitted(&builder, &methods, config, credentials).await?,
         (None, None) => {
-            let client = connect(endpoints.clone()).await?;
+            let client = connect(endpoints.to_vec()).await?;
             let client = config
                 .cluster
                 .as_ref()
@@ -74,7 +54,7 @@ pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) ->
         }
         (Some(home), methods) => {
             let endpoints = match methods {
-                None => endpoints.clone(),
+                None => endpoints.to_vec(),
                 Some(methods) => match methods.find_cluster(&home.cluster_id.to_string(), credentials).await {
                     Ok((_, members)) => members,
                     Err(reason) => {
@@ -145,39 +125,6 @@ async fn search_until_admitted(
     }
 }
 
-/// The status of the node that replies at the client address of this node, if that differs from the address on which it
-/// listens.
-async fn status_at_own_address(
-    config: &ServeConfig,
-    credentials: &Credentials,
-) -> Option<Result<NodeStatus, CallError>> {
-    let address = &config.node.client_address;
-    if *address == config.listen {
-        return None;
-    }
-    let client = Client::connect_with([address.clone()], credentials.clone())
-        .await
-        .ok()?;
-    let statuses = client.administrator().with_timeout(OWN_STATUS_TIMEOUT).status().await;
-    statuses.into_iter().map(|(_, status)| status).next()
-}
-
-/// Prints a warning if clients cannot reach this node at the address that they get from the cluster.
-async fn check_own_address(node: &Node, config: &ServeConfig, credentials: &Credentials) {
-    let reason = match status_at_own_address(config, credentials).await {
-        Some(Ok(status)) if status.node_id != node.handle().own_address().0 => {
-            format!("node {} answers there", status.node_id)
-        }
-        Some(Err(error)) => error.to_string(),
-        _ => return,
-    };
-    note(format_args!(
-        "clients will look for this node at {}, but it does not reach itself there: {reason}. If clients cannot reach it either, they lose the locks \
-         of the partitions that it leads; then correct --advertise",
-        config.node.client_address
-    ));
-}
-
 /// Finds out which cluster to join: one of the endpoints may belong to another cluster by now. Waits until enough
 /// endpoints reply.
 async fn choose_cluster(client: &Client) -> Result<(), Failure> {
@@ -237,37 +184,4 @@ async fn check_cluster(client: &Client, config: &ServeConfig) -> Result<(), Fail
         );
     }
     Ok(())
-}
-
-/// Checks that this node can listen on its addresses. Without this check, a start that fails at a busy port could leave
-/// a dead member in the cluster, or mark a copied data directory as the original.
-async fn check_ports(config: &ServeConfig) -> Result<(), Failure> {
-    let peers = config
-        .node
-        .peer_listen
-        .as_deref()
-        .map(|address| ("--peer-listen", address));
-    // Both stay bound until the end of the check, so two equal addresses are refused, too.
-    let mut bound = Vec::new();
-    for (flag, address) in peers.into_iter().chain([("--listen", config.listen.as_str())]) {
-        let advice = match bound.is_empty() || config.node.peer_listen.as_deref() != Some(address) {
-            true => format!("choose another address with {flag}"),
-            false => "--listen and --peer-listen must differ".to_owned(),
-        };
-        let refuse = |error| Failure::new(Exit::No, format_args!("{error}; {advice}. The cluster was not changed"));
-        bound.push(server::bind(address).await.map_err(refuse)?);
-    }
-    Ok(())
-}
-
-/// Checks the client address of a node that has started, and prints a message when a node that is new or has moved is a
-/// full member. Never completes.
-pub async fn settle(node: &Node, config: &ServeConfig, credentials: &Credentials) -> Infallible {
-    check_own_address(node, config, credentials).await;
-    let handle = node.handle();
-    if !handle.is_settled() {
-        handle.settled().await;
-        note(format_args!("node {} is a full member", handle.own_address().0));
-    }
-    std::future::pending().await
 }

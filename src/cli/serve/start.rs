@@ -1,0 +1,129 @@
+//! The start of the node, and the checks of its addresses before and after that.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use super::join::join;
+use super::not_started;
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::note;
+use crate::cli::settings::ServeConfig;
+use crate::client::Client;
+use crate::env::Env;
+use crate::error::CallError;
+use crate::node::{Node, StartError, check_settings};
+use crate::security::Credentials;
+use crate::status::NodeStatus;
+use crate::storage::{self, Home};
+use crate::{server, service};
+
+/// The timeout of a status request to the own client address.
+const OWN_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Starts the node. With `--join`, first waits until the cluster has admitted it.
+///
+/// # Errors
+/// [`Failure`] if the node cannot start, or if the cluster refuses it.
+pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) -> Result<Node, Failure> {
+    if let Some(Ok(other)) = status_at_own_address(config, credentials).await {
+        return Err(Failure::new(
+            Exit::Usage,
+            format_args!(
+                "node {} of cluster {} is running at {}, the client address of this node: clients of this node would reach that one. Give the address of \
+                 this node with --advertise",
+                other.node_id, other.cluster, config.node.client_address
+            ),
+        ));
+    }
+    check_ports(config).await?;
+    let home = storage::home(&env).map_err(|error| not_started(error.into()))?;
+    store_first_token(&env, config, home.as_ref())
+        .await
+        .map_err(not_started)?;
+    let builder = service::builder(env, config.node.clone(), config.first_token);
+    match &config.join {
+        None => builder.start().await.map_err(not_started),
+        Some(endpoints) => join(builder, home, endpoints, config, credentials).await,
+    }
+}
+
+/// Stores a new `--first-token`. That cannot be undone, so a member first checks its other settings.
+async fn store_first_token(env: &Env, config: &ServeConfig, home: Option<&Home>) -> Result<(), StartError> {
+    if config.first_token.0 <= 1 {
+        return Ok(());
+    }
+    if home.is_some() {
+        // The flag often stays in the settings. Later starts then need not read the log twice.
+        if Some(config.first_token) <= storage::stored_first_token(env)? {
+            return Ok(());
+        }
+        check_settings(env, &config.node).await?;
+    }
+    Ok(storage::remember_first_token(env, config.first_token)?)
+}
+
+/// The status of the node that replies at the client address of this node, if that differs from the address on which it
+/// listens.
+async fn status_at_own_address(
+    config: &ServeConfig,
+    credentials: &Credentials,
+) -> Option<Result<NodeStatus, CallError>> {
+    let address = &config.node.client_address;
+    if *address == config.listen {
+        return None;
+    }
+    let client = Client::connect_with([address.clone()], credentials.clone())
+        .await
+        .ok()?;
+    let statuses = client.administrator().with_timeout(OWN_STATUS_TIMEOUT).status().await;
+    statuses.into_iter().map(|(_, status)| status).next()
+}
+
+/// Prints a warning if clients cannot reach this node at the address that they get from the cluster.
+async fn check_own_address(node: &Node, config: &ServeConfig, credentials: &Credentials) {
+    let reason = match status_at_own_address(config, credentials).await {
+        Some(Ok(status)) if status.node_id != node.handle().own_address().0 => {
+            format!("node {} answers there", status.node_id)
+        }
+        Some(Err(error)) => error.to_string(),
+        _ => return,
+    };
+    note(format_args!(
+        "clients will look for this node at {}, but it does not reach itself there: {reason}. If clients cannot reach it either, they lose the locks \
+         of the partitions that it leads; then correct --advertise",
+        config.node.client_address
+    ));
+}
+
+/// Checks that this node can listen on its addresses. Without this check, a start that fails at a busy port could leave
+/// a dead member in the cluster, or mark a copied data directory as the original.
+async fn check_ports(config: &ServeConfig) -> Result<(), Failure> {
+    let peers = config
+        .node
+        .peer_listen
+        .as_deref()
+        .map(|address| ("--peer-listen", address));
+    // Both stay bound until the end of the check, so two equal addresses are refused, too.
+    let mut bound = Vec::new();
+    for (flag, address) in peers.into_iter().chain([("--listen", config.listen.as_str())]) {
+        let advice = match bound.is_empty() || config.node.peer_listen.as_deref() != Some(address) {
+            true => format!("choose another address with {flag}"),
+            false => "--listen and --peer-listen must differ".to_owned(),
+        };
+        let refuse = |error| Failure::new(Exit::No, format_args!("{error}; {advice}. The cluster was not changed"));
+        bound.push(server::bind(address).await.map_err(refuse)?);
+    }
+    Ok(())
+}
+
+/// Checks the client address of a node that has started, and prints a message when a node that is new or has moved is a
+/// full member. Never completes.
+pub async fn settle(node: &Node, config: &ServeConfig, credentials: &Credentials) -> Infallible {
+    check_own_address(node, config, credentials).await;
+    let handle = node.handle();
+    if !handle.is_settled() {
+        handle.settled().await;
+        note(format_args!("node {} is a full member", handle.own_address().0));
+    }
+    std::future::pending().await
+}
