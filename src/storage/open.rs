@@ -441,8 +441,9 @@ fn open_state(
         }
         if found != stored.storage_id {
             return Err(state.mismatch(format!(
-                "belongs to storage {found}, but {LOG_FILE} belongs to storage {}: the two files come from different directories",
-                stored.storage_id
+                "belongs to storage {found}, but {LOG_FILE} belongs to storage {}: the two files come from different directories. {}",
+                stored.storage_id,
+                super::advice::unusable()
             )));
         }
         // The log's file decides which node the directory belongs to. An interrupted change may have reached only that

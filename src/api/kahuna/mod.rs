@@ -58,7 +58,7 @@ impl Failure {
 
     fn durability(value: impl Display) -> Self {
         Self::invalid(format_args!(
-            "durability is {value}; give 0 for an ephemeral lock, or 1 for a persistent one"
+            "durability is {value}; give the number 0 for an ephemeral lock, or 1 for a persistent one"
         ))
     }
 }

@@ -4,6 +4,7 @@ use axum::extract::{Extension, FromRequest, Request};
 use axum::routing::{MethodRouter, post};
 use axum::{Router, middleware};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
@@ -24,21 +25,26 @@ impl<S: Sync> FromRequest<S> for Body {
 }
 
 impl Body {
-    /// The field with one of these names, or its default. The case of a name does not matter. Otherwise a call with
-    /// `Durability` would take the ephemeral lock.
-    fn field<T: DeserializeOwned + Default>(&self, names: &[&str]) -> Result<T, Failure> {
+    /// The value with one of these names. The case of a name does not matter. Otherwise a call with `Durability` would
+    /// take the ephemeral lock.
+    fn value(&self, names: &[&str]) -> Result<Option<&Value>, Failure> {
         let is_wanted = |name: &str| names.iter().any(|wanted| wanted.eq_ignore_ascii_case(name));
         let mut found = self.0.iter().filter(|(name, _)| is_wanted(name));
         match (found.next(), found.next()) {
-            (None, _) => Ok(T::default()),
-            (Some((name, value)), None) => {
-                T::deserialize(value).map_err(|error| Failure::invalid(format_args!("the field {name}: {error}")))
-            }
-            (Some(_), Some(_)) => Err(Failure::invalid(format_args!(
+            (first, None) => Ok(first.map(|(_, value)| value)),
+            _ => Err(Failure::invalid(format_args!(
                 "the body has the field {} twice",
                 names[0]
             ))),
         }
+    }
+
+    /// The field with one of these names, or its default.
+    fn field<T: DeserializeOwned + Default>(&self, names: &[&str]) -> Result<T, Failure> {
+        let Some(value) = self.value(names)? else {
+            return Ok(T::default());
+        };
+        T::deserialize(value).map_err(|error| Failure::invalid(format_args!("the field {}: {error}", names[0])))
     }
 
     /// The same for a text, which may be `null`.
@@ -47,10 +53,8 @@ impl Body {
     }
 
     fn durability(&self) -> Result<i32, Failure> {
-        match self.field::<Value>(&["durability"])? {
-            Value::String(name) => Err(Failure::durability(format_args!("{name:?}"))),
-            _ => self.field(&["durability"]),
-        }
+        let number = |value| i32::deserialize(value).map_err(|_| Failure::durability(value));
+        self.value(&["durability"])?.map_or(Ok(0), number)
     }
 }
 

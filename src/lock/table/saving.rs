@@ -82,11 +82,12 @@ impl Table {
             let reason = format!("lock {resource} has token {token}, above the grant counter {counter}");
             return Err(RestoreError(reason));
         }
-        if self.holds.try_insert(resource.clone(), hold).is_err() {
-            let reason = format!("lock {resource} has too many holders, or its token {token} exists twice");
-            return Err(RestoreError(reason));
-        }
-        Ok(())
+        let broken = |rule| {
+            RestoreError(format!(
+                "the hold of {resource} with token {token} breaks a rule: {rule}"
+            ))
+        };
+        self.holds.try_insert(resource.clone(), hold).map_err(broken)
     }
 
     /// A hash of the grant counter, all holds and all waiters. Replicas that applied the same entries have the same
