@@ -284,8 +284,9 @@ pub const PLACES_KEPT_MAX: usize = PIPELINE_WAITERS_MAX;
 /// Above this number of places, a `Lock` of etcd first reads from its partition. So calls to a partition without a
 /// leader cannot take all places.
 pub const PLACES_UNCHECKED_MAX: usize = PLACES_KEPT_MAX / 16;
-/// The maximum number of waiting requests of all REST watches at one node. A watch has one in each partition. Above it,
-/// a new watch is refused. The pipeline to a leader takes as many; if other watches also use it, some are retried.
+/// The maximum number of waiting requests of all REST watches at one node. A watch has one in each partition that it
+/// watches. Above it, a new watch is refused. The pipeline to a leader takes as many; if other watches also use it,
+/// some are retried.
 pub const WATCHED_PARTITIONS_MAX: usize = PIPELINE_WAITERS_MAX;
 /// The maximum number of requests in progress in one stream of Kahuna or etcd. At the limit, the stream is not read.
 pub const STREAM_REQUESTS_MAX: usize = 256;

@@ -104,10 +104,9 @@ impl Entrance {
         )
     }
 
-    /// Counts a watch of all partitions, until the result is dropped. `None` at the limit.
-    pub fn watch_permit(&self) -> Option<OwnedSemaphorePermit> {
-        let watched = Arc::clone(&self.port.watched);
-        watched.try_acquire_many_owned(self.port.partitions).ok()
+    /// Counts the waiting requests of a watch, until the result is dropped. `None` at the limit.
+    pub fn watch_permit(&self, requests: u32) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.port.watched).try_acquire_many_owned(requests).ok()
     }
 
     /// Starts a task for the requests of a stream.

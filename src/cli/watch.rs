@@ -7,10 +7,10 @@ use serde::Serialize;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::holder::REPORT_EVERY;
 use crate::cli::output::{Output, Report, add_field, has_reader, note, printable};
-use crate::client::{Client, ClientError, Position};
+use crate::client::{Client, ClientError, Position, Watched};
 use crate::clock::{Clock as _, SystemClock};
 use crate::lock::Event;
-use crate::types::check_prefix;
+use crate::types::{Resource, check_prefix};
 
 /// How often to check whether stdout still has a reader.
 const READER_CHECK: Duration = Duration::from_secs(1);
@@ -52,9 +52,13 @@ struct Line {
 /// [`Failure`] if the cluster does not keep the events after the position any more, or if stdout fails. If the cluster
 /// is not reachable, it tries again.
 pub async fn run(args: WatchArgs, client: &Client, output: Output) -> Result<Exit, Failure> {
+    let watched = match args.exact {
+        true => Watched::Lock(Resource::new(&args.prefix).map_err(ClientError::from)?),
+        false => Watched::Prefix(args.prefix.clone()),
+    };
     let mut watch = match &args.after {
-        Some(position) => client.watch_after(&args.prefix, position).await,
-        None => client.watch(&args.prefix).await,
+        Some(position) => client.watch_after(watched, position).await,
+        None => client.watch(watched).await,
     }
     .map_err(explain)?;
     note(format_args!(
@@ -95,7 +99,7 @@ pub async fn run(args: WatchArgs, client: &Client, output: Output) -> Result<Exi
             }
             result => result.map_err(explain)?,
         };
-        if args.exact && event.resource.as_str() != args.prefix || event.resource.is_hidden_from(&args.prefix) {
+        if event.resource.is_hidden_from(&args.prefix) {
             continue;
         }
         if !output.print(&Line::of(event, &watch.position()))? {

@@ -1,11 +1,12 @@
-//! Watching locks: what happens to them, in all partitions, and who holds one of them.
+//! Watching locks: what happens to them, and who holds one of them.
 //!
-//! There is one waiting request for each partition. It continues after the last revision that the client has, so no
-//! event is lost or repeated, also if the leader changes. The requests make progress while the program waits for the
-//! next event, and need no task.
+//! There is one waiting request for each watched partition. It continues after the last revision that the client has,
+//! so no event is lost or repeated, also if the leader changes. The requests make progress while the program waits for
+//! the next event, and need no task.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ const WAIT: Duration = Duration::from_secs(6);
 /// The pause before the next request for a partition that has no room for this watcher.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
 
-/// A position in the events of all partitions of a cluster, to continue there later.
+/// A position in the events of the watched partitions, to continue there later.
 ///
 /// Its text contains the id of the cluster, and a revision for each partition: `196d0db8adb899cf/0:17.2.5,1:9.0.5`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,11 +77,55 @@ impl FromStr for Position {
     }
 }
 
-/// The events of the locks whose names begin with a text.
+/// The locks that a watch reports. A `&str` converts to a prefix.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Watched {
+    /// The locks whose names begin with this text. This needs a waiting request in each partition.
+    Prefix(String),
+    /// The lock with exactly this name. This needs one waiting request.
+    Lock(Resource),
+}
+
+impl<T: AsRef<str> + ?Sized> From<&T> for Watched {
+    fn from(prefix: &T) -> Self {
+        Self::Prefix(prefix.as_ref().to_owned())
+    }
+}
+
+impl Watched {
+    /// The text with which the names of all these locks begin.
+    #[must_use]
+    pub fn prefix(&self) -> &str {
+        match self {
+            Self::Prefix(prefix) => prefix,
+            Self::Lock(resource) => resource.as_str(),
+        }
+    }
+
+    /// The partitions of these locks, in a cluster with `count` partitions.
+    pub(crate) fn partitions(&self, count: u32) -> Range<u32> {
+        match self {
+            Self::Prefix(_) => 0..count,
+            Self::Lock(resource) => {
+                let PartitionId(number) = resource.partition(count);
+                number..number + 1
+            }
+        }
+    }
+
+    fn contains(&self, name: &Resource) -> bool {
+        match self {
+            Self::Prefix(prefix) => name.as_str().starts_with(prefix),
+            Self::Lock(resource) => name == resource,
+        }
+    }
+}
+
+/// The events of some locks. Created by [`Client::watch`].
 #[must_use = "nothing is reported before `next`"]
 pub struct Watch {
     client: Client,
-    prefix: String,
+    watched: Watched,
     /// Where the next request for each partition continues. `None` before the first reply.
     after: BTreeMap<PartitionId, Option<Bookmark>>,
     /// The partitions that have not continued yet.
@@ -94,8 +139,6 @@ pub struct Watch {
     delivered: Revision,
     /// The number of partitions of the cluster.
     partitions: u32,
-    /// Only the partition of this lock is watched.
-    only: Option<Resource>,
     /// Another cluster has replaced the watched one, and may have another number of partitions.
     is_replaced: bool,
 }
@@ -103,15 +146,15 @@ pub struct Watch {
 impl fmt::Debug for Watch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Watch")
-            .field("prefix", &self.prefix)
+            .field("watched", &self.watched)
             .field("position", &self.position().to_string())
             .finish_non_exhaustive()
     }
 }
 
 impl Client {
-    /// Watches the locks whose names begin with `prefix`, from now on. Locks that are held already are not reported. To
-    /// get them too, call [`Client::list`] after this.
+    /// Watches the locks with a prefix, or one [`Watched::Lock`], from now on. Locks that are held already are not
+    /// reported. To get them too, call [`Client::list`] after this.
     ///
     /// ```no_run
     /// # async fn example(client: kapu::Client) -> Result<(), kapu::ClientError> {
@@ -125,8 +168,8 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError`] if a partition does not reply within the timeout.
-    pub async fn watch(&self, prefix: &str) -> Result<Watch, ClientError> {
-        self.watch_partitions(prefix, self.partitions().await?, None).await
+    pub async fn watch(&self, watched: impl Into<Watched>) -> Result<Watch, ClientError> {
+        self.watch_partitions(watched.into(), self.partitions().await?).await
     }
 
     /// Continues a watch at its [`Watch::position`], for example after a restart of the program. The nodes keep only
@@ -134,24 +177,15 @@ impl Client {
     /// events after the position any more, the first call of [`Watch::next`] returns [`ClientError::Compacted`].
     ///
     /// # Errors
-    /// [`ClientError`] if no node replies, and [`ClientError::Compacted`] if the cluster has another number of
-    /// partitions.
-    pub async fn watch_after(&self, prefix: &str, position: &Position) -> Result<Watch, ClientError> {
-        let partitions = self.partitions().await?;
-        if !position.revisions.keys().copied().eq((0..partitions).map(PartitionId)) {
+    /// [`ClientError`] if no node replies, and [`ClientError::Compacted`] if the position is for other partitions:
+    /// it comes from the watch of another lock, or the cluster has another number of partitions.
+    pub async fn watch_after(&self, watched: impl Into<Watched>, position: &Position) -> Result<Watch, ClientError> {
+        let (watched, partitions) = (watched.into(), self.partitions().await?);
+        let has = |numbers: Range<u32>| position.revisions.keys().copied().eq(numbers.map(PartitionId));
+        if !has(watched.partitions(partitions)) && !has(0..partitions) {
             return Err(ClientError::Compacted);
         }
-        let cluster = position.cluster;
-        let bookmark = |(partition, revision): (&PartitionId, &Revision)| {
-            let revision = *revision;
-            (*partition, Some(Bookmark { cluster, revision }))
-        };
-        Ok(Watch::new(
-            self,
-            prefix,
-            partitions,
-            position.revisions.iter().map(bookmark),
-        ))
+        Ok(Watch::new(self, watched, partitions, position))
     }
 
     /// Reports who holds the lock `name`, now and after each change: for example who leads an election.
@@ -160,29 +194,16 @@ impl Client {
     /// As [`Client::watch`], and [`ClientError::InvalidInput`] if the name is invalid.
     pub async fn observe(&self, name: &str) -> Result<Observer, ClientError> {
         let resource = Resource::new(name)?;
-        let partitions = self.partitions().await?;
         Ok(Observer {
-            watch: self.watch_partitions(name, partitions, Some(resource.clone())).await?,
+            watch: self.watch(Watched::Lock(resource.clone())).await?,
             resource,
             last: None,
             has_news: true,
         })
     }
 
-    pub(super) async fn watch_partitions(
-        &self,
-        prefix: &str,
-        partitions: u32,
-        only: Option<Resource>,
-    ) -> Result<Watch, ClientError> {
-        let one = only.as_ref().map(|resource| resource.partition(partitions).0);
-        let watched = one
-            .map_or(0..partitions, |one| one..one + 1)
-            .map(|number| (PartitionId(number), None));
-        let mut watch = Watch {
-            only,
-            ..Watch::new(self, prefix, partitions, watched)
-        };
+    pub(super) async fn watch_partitions(&self, watched: Watched, partitions: u32) -> Result<Watch, ClientError> {
+        let mut watch = Watch::new(self, watched, partitions, &Position::default());
         while watch.after.values().any(Option::is_none) {
             watch.receive().await?;
         }
@@ -191,23 +212,23 @@ impl Client {
 }
 
 impl Watch {
-    fn new(
-        client: &Client,
-        prefix: &str,
-        partitions: u32,
-        after: impl Iterator<Item = (PartitionId, Option<Bookmark>)>,
-    ) -> Self {
+    /// A partition that `position` does not have is watched from now on.
+    fn new(client: &Client, watched: Watched, partitions: u32, position: &Position) -> Self {
+        let cluster = position.cluster;
+        let after = watched.partitions(partitions).map(PartitionId).map(|partition| {
+            let revision = position.revisions.get(&partition);
+            (partition, revision.map(|&revision| Bookmark { cluster, revision }))
+        });
         let mut watch = Self {
             client: client.clone(),
-            prefix: prefix.to_owned(),
             after: after.collect(),
+            watched,
             unanswered: BTreeSet::new(),
             requests: FuturesUnordered::new(),
             events: VecDeque::new(),
             last: PartitionId::default(),
             delivered: Revision::default(),
             partitions,
-            only: None,
             is_replaced: false,
         };
         watch
@@ -250,9 +271,7 @@ impl Watch {
             self.is_replaced = false;
             return Ok(());
         }
-        *self = client
-            .watch_partitions(&self.prefix, partitions, self.only.clone())
-            .await?;
+        *self = client.watch_partitions(self.watched.clone(), partitions).await?;
         Err(ClientError::Compacted)
     }
 
@@ -286,7 +305,9 @@ impl Watch {
             .zip(cluster)
             .is_some_and(|(after, cluster)| after.cluster != cluster);
         let result = answer.and_then(|answer| match answer.outcome {
-            Outcome::Watched { events, next } => {
+            Outcome::Watched { mut events, next } => {
+                // Nodes select only by prefix.
+                events.retain(|seen| self.watched.contains(&seen.event.resource));
                 self.unanswered.remove(&partition);
                 (self.events, self.last) = (events.into(), partition);
                 let before = self.after.insert(partition, Some(next)).flatten();
@@ -310,10 +331,10 @@ impl Watch {
 
     /// Prepares the next request for a partition. It is sent when the program waits for an event, after `pause`.
     fn ask(&self, partition: PartitionId, pause: Duration) {
-        let (client, prefix, after) = (self.client.clone(), self.prefix.clone(), self.after[&partition]);
+        let (client, after) = (self.client.clone(), self.after[&partition]);
         let request = Request::Watch(lock::WatchRequest {
             partition,
-            prefix,
+            prefix: self.watched.prefix().to_owned(),
             after,
         });
         let answer = async move {
@@ -365,13 +386,10 @@ impl Observer {
                 }
             }
             self.has_news = match self.watch.next().await {
-                Ok(event) => {
-                    let is_same_holder = matches!(
-                        event.kind,
-                        EventKind::Queued | EventKind::Left | EventKind::Extended | EventKind::Updated
-                    );
-                    event.resource == self.resource && !is_same_holder
-                }
+                Ok(event) => !matches!(
+                    event.kind,
+                    EventKind::Queued | EventKind::Left | EventKind::Extended | EventKind::Updated
+                ),
                 Err(ClientError::Compacted) => true,
                 Err(error) => return Err(error),
             };

@@ -2,6 +2,7 @@
 
 import contextlib
 import http.client
+import itertools
 import json
 import os
 import re
@@ -14,6 +15,7 @@ import pytest
 import requests
 from kapu.v1 import lock_pb2, lock_pb2_grpc
 
+from kapu_client import partition_of
 from nodes import LONG_MS, PARTITIONS, ROOT, TIMEOUT, Cluster, environment, free_address, poll
 
 
@@ -254,6 +256,7 @@ def test_a_wrong_body_path_or_method_is_a_problem(follower):
     detail = follower.post("/v1/lock", resource="a", owner="a", ttl_ms="long").json()["detail"]
     assert detail.startswith("the body is invalid: ttl_ms: ")
     assert problem(follower.get("/v1/nothing")) == (404, "wrong-path")
+    assert "as `resource`" in follower.get("/v1/lock/a").json()["detail"]
     assert problem(follower.get("/v1/unlock")) == (405, "wrong-method")
 
 
@@ -360,6 +363,36 @@ def test_a_watch_reports_its_prefix_and_continues_at_other_nodes(cluster, follow
         with watch(node, prefix=name, **position) as events:
             changes = ((event["kind"], event["owner"]) for event in events if event["event"] != "started")
             assert [next(changes), next(changes)] == [("released", "a"), ("granted", "b")]
+
+
+def test_a_watch_of_one_lock_skips_longer_names_and_continues_without_its_leader(cluster, follower, name, partition):
+    longer = (f"{name}/{number}" for number in itertools.count())
+    neighbour = next(other for other in longer if partition_of(other, PARTITIONS) == partition)
+    with watch(follower, prefix=name) as of_prefix, watch(follower, resource=name) as events:
+        ids = [next(of_prefix)["id"], next(events)["id"]]
+        lock(follower, neighbour, "a")
+        lock(follower, name, "b")
+        assert next(events)["owner"] == "b"
+    assert [after.count(":") for after in ids] == [PARTITIONS, 1]
+    cluster.leader(partition).kill()
+    for after in ids:
+        with watch(follower, resource=name, after=after) as events:
+            assert (next(events)["event"], next(events)["owner"]) == ("started", "b")
+
+
+def test_the_id_of_one_lock_does_not_continue_a_watch_of_other_partitions(follower, name, partition):
+    other = next(other for other in map(str, itertools.count()) if partition_of(other, PARTITIONS) != partition)
+    with watch(follower, resource=name) as events:
+        after = next(events)["id"]
+    for query in {"resource": other}, {"prefix": name}:
+        with follower.send("GET", "/v1/watch", params=query | {"after": after}, stream=True) as reply:
+            assert reply.status_code == 410
+
+
+@pytest.mark.parametrize("query", [{"resource": ""}, {"resource": "a", "prefix": "a"}])
+def test_a_watch_needs_one_valid_selection(follower, query):
+    with follower.send("GET", "/v1/watch", params=query, stream=True) as reply:
+        assert reply.status_code == 400
 
 
 def test_a_watch_continues_when_the_leader_is_killed(cluster, follower, name, partition):

@@ -138,6 +138,9 @@ pub fn wrong_path(path: &str) -> Problem {
         _ if path.starts_with("/v1/locks/") => {
             "Kahuna's calls there are try-lock, try-extend, try-unlock and get-info; /openapi.json describes those of kapu"
         }
+        _ if path.starts_with("/v1/lock/") => {
+            "give the name of the lock as `resource`: in the query string of GET /v1/lock, or in the body of POST /v1/lock"
+        }
         _ => "/openapi.json describes its calls for locks",
     };
     Problem::new(Kind::WrongPath, format!("kapu does not serve {path}; {advice}"))

@@ -13,9 +13,9 @@ use utoipa::{IntoParams, ToSchema};
 use super::Node;
 use super::extract::Params;
 use super::problem::{Kind, Problem};
-use crate::client::{ClientError, Watch};
+use crate::client::{ClientError, Watch, Watched};
 use crate::limits::WATCHED_PARTITIONS_MAX;
-use crate::types::check_prefix;
+use crate::types::{Resource, check_prefix};
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -25,8 +25,24 @@ pub struct Selection {
     #[serde(default)]
     #[param(max_length = 1024)]
     prefix: String,
+    /// Only the lock with exactly this name. Such a watch costs less than one with `prefix`.
+    #[param(min_length = 1, max_length = 1024)]
+    resource: Option<String>,
     /// Continues after the event with this id, at any node. The header `Last-Event-ID` overrides it.
     after: Option<String>,
+}
+
+impl Selection {
+    fn watched(&self) -> Result<Watched, Problem> {
+        match (&self.resource, self.prefix.as_str()) {
+            (None, prefix) => Ok(Watched::Prefix(check_prefix(prefix)?)),
+            (Some(name), "") => Ok(Watched::Lock(Resource::new(name)?)),
+            (Some(_), _) => Err(Problem::new(
+                Kind::InvalidInput,
+                "give either resource or prefix, not both",
+            )),
+        }
+    }
 }
 
 #[derive(Serialize, ToSchema)]
@@ -56,16 +72,20 @@ pub async fn watch(
     Params(selection): Params<Selection>,
 ) -> Result<impl IntoResponse, Problem> {
     let proxy = entrance.proxy();
-    let (client, prefix) = (proxy.client(), check_prefix(&selection.prefix)?);
+    let (client, watched) = (proxy.client(), selection.watched()?);
+    let prefix = watched.prefix().to_owned();
     let last = headers
         .get("last-event-id")
         .map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
-    let permit = entrance.watch_permit().ok_or_else(|| too_many(entrance.partitions()))?;
+    let partitions = watched.partitions(entrance.partitions());
+    let permit = entrance
+        .watch_permit(partitions.end - partitions.start)
+        .ok_or_else(|| too_many(entrance.partitions()))?;
     let watch = match last.or(selection.after) {
-        None => client.watch(&prefix).await?,
+        None => client.watch(watched).await?,
         Some(id) => {
             let position = id.parse().map_err(|error| Problem::new(Kind::InvalidInput, error))?;
-            client.watch_after(&prefix, &position).await?
+            client.watch_after(watched, &position).await?
         }
     };
     let started = event(&watch, serde_json::Map::new()).event("started");
@@ -81,7 +101,8 @@ pub async fn watch(
 fn too_many(partitions: u32) -> Problem {
     let limit = WATCHED_PARTITIONS_MAX / partitions as usize;
     let detail = format!(
-        "this node serves {limit} watches, which is its limit with {partitions} partitions; use another node, or share one watch with a shorter prefix"
+        "this node has too many watches: it serves {limit} with `prefix`, or {WATCHED_PARTITIONS_MAX} with `resource`; use another node, or share one \
+         watch with a shorter prefix"
     );
     Problem::new(Kind::Full, detail)
 }

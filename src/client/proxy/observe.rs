@@ -4,7 +4,7 @@
 //! nodes have the events.
 
 use super::Proxy;
-use crate::client::{Client, ClientError, Watch};
+use crate::client::{Client, ClientError, Watch, Watched};
 use crate::lock::{EventKind, Holder};
 use crate::types::{FencingToken, Info, Owner, Resource};
 
@@ -73,7 +73,7 @@ impl Holders {
     /// The next holder in the events. Without a watch: starts one, and returns the present holder, if there is one.
     async fn look(&mut self) -> Result<Option<Observed>, ClientError> {
         let seen = match &mut self.watch {
-            Some(watch) => next_holder(watch, &self.resource).await.map(Some),
+            Some(watch) => next_holder(watch).await.map(Some),
             None => self.start().await,
         };
         if seen == Err(ClientError::Compacted) {
@@ -88,14 +88,14 @@ impl Holders {
         let (client, name) = (&self.proxy.client, self.resource.as_str());
         let mut before = observed_holder(client, name).await?;
         loop {
-            let (began, only) = (client.now(), Some(self.resource.clone()));
-            let mut watch = client.watch_partitions(name, self.proxy.partitions, only).await?;
+            let (began, watched) = (client.now(), Watched::Lock(self.resource.clone()));
+            let mut watch = client.watch_partitions(watched, self.proxy.partitions).await?;
             let mut holder = observed_holder(client, name).await?;
             if holder != before {
                 // If the change came after the start of the watch, its event needs only one more round trip.
                 tokio::select! {
                     biased;
-                    first = next_holder(&mut watch, &self.resource) => holder = Some(first?),
+                    first = next_holder(&mut watch) => holder = Some(first?),
                     () = client.env().clock.sleep(4 * (client.now() - began)) => {
                         before = holder;
                         continue;
@@ -108,10 +108,10 @@ impl Holders {
     }
 }
 
-async fn next_holder(watch: &mut Watch, resource: &Resource) -> Result<Observed, ClientError> {
+async fn next_holder(watch: &mut Watch) -> Result<Observed, ClientError> {
     loop {
         let event = watch.next().await?;
-        if event.resource == *resource && matches!(event.kind, EventKind::Granted | EventKind::Updated) {
+        if matches!(event.kind, EventKind::Granted | EventKind::Updated) {
             return Ok(Observed {
                 owner: event.owner,
                 token: event.fencing_token,
