@@ -124,7 +124,7 @@ pub mod service;
 
 pub use client::{
     BadPosition, Client, ClientError, List, LockAllBuilder, LockBuilder, LockGuard, LockGuards, Observer, Position,
-    ReentrantGuard, ReentrantLock, Waiting, Watch, Watched,
+    ReentrantGuard, ReentrantLock, Waiting, Watch, WatchTarget,
 };
 pub use lock::{Event, EventKind, Holder, Listed};
 pub use types::{FencingToken, Full, Info, InvalidInput, Owner, Resource};

@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::holder::REPORT_EVERY;
 use crate::cli::output::{Output, Report, add_field, has_reader, note, printable};
-use crate::client::{Client, ClientError, Position, Watched};
+use crate::client::{Client, ClientError, Position, WatchTarget};
 use crate::clock::{Clock as _, SystemClock};
 use crate::lock::Event;
 use crate::types::{Resource, check_prefix};
@@ -52,13 +52,13 @@ struct Line {
 /// [`Failure`] if the cluster does not keep the events after the position any more, or if stdout fails. If the cluster
 /// is not reachable, it tries again.
 pub async fn run(args: WatchArgs, client: &Client, output: Output) -> Result<Exit, Failure> {
-    let watched = match args.exact {
-        true => Watched::Lock(Resource::new(&args.prefix).map_err(ClientError::from)?),
-        false => Watched::Prefix(args.prefix.clone()),
+    let target = match args.exact {
+        true => WatchTarget::Lock(Resource::new(&args.prefix).map_err(ClientError::from)?),
+        false => WatchTarget::Prefix(args.prefix.clone()),
     };
     let mut watch = match &args.after {
-        Some(position) => client.watch_after(watched, position).await,
-        None => client.watch(watched).await,
+        Some(position) => client.watch_after(target, position).await,
+        None => client.watch(target).await,
     }
     .map_err(explain)?;
     note(format_args!(
@@ -112,7 +112,9 @@ fn explain(error: ClientError) -> Failure {
     match error {
         ClientError::Compacted => Failure::new(
             Exit::No,
-            format_args!("{error}; see the current state with `kapu list`, and watch without --after"),
+            format_args!(
+                "{error}. A position from --exact needs --exact again. Otherwise see the current state with `kapu list`, and watch without --after"
+            ),
         ),
         error => error.into(),
     }

@@ -65,4 +65,4 @@ pub use grpc::GrpcCaller;
 pub use guard::LockGuard;
 pub use reentrant::{ReentrantGuard, ReentrantLock};
 pub use several::{LockAllBuilder, LockGuards};
-pub use watch::{BadPosition, Observer, Position, Watch, Watched};
+pub use watch::{BadPosition, Observer, Position, Watch, WatchTarget};

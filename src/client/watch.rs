@@ -79,20 +79,26 @@ impl FromStr for Position {
 
 /// The locks that a watch reports. A `&str` converts to a prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Watched {
+pub enum WatchTarget {
     /// The locks whose names begin with this text. This needs a waiting request in each partition.
     Prefix(String),
     /// The lock with exactly this name. This needs one waiting request.
     Lock(Resource),
 }
 
-impl<T: AsRef<str> + ?Sized> From<&T> for Watched {
-    fn from(prefix: &T) -> Self {
-        Self::Prefix(prefix.as_ref().to_owned())
+impl From<&str> for WatchTarget {
+    fn from(prefix: &str) -> Self {
+        Self::Prefix(prefix.to_owned())
     }
 }
 
-impl Watched {
+impl From<&String> for WatchTarget {
+    fn from(prefix: &String) -> Self {
+        Self::Prefix(prefix.clone())
+    }
+}
+
+impl WatchTarget {
     /// The text with which the names of all these locks begin.
     #[must_use]
     pub fn prefix(&self) -> &str {
@@ -103,7 +109,7 @@ impl Watched {
     }
 
     /// The partitions of these locks, in a cluster with `count` partitions.
-    pub(crate) fn partitions(&self, count: u32) -> Range<u32> {
+    fn partitions(&self, count: u32) -> Range<u32> {
         match self {
             Self::Prefix(_) => 0..count,
             Self::Lock(resource) => {
@@ -112,20 +118,13 @@ impl Watched {
             }
         }
     }
-
-    fn contains(&self, name: &Resource) -> bool {
-        match self {
-            Self::Prefix(prefix) => name.as_str().starts_with(prefix),
-            Self::Lock(resource) => name == resource,
-        }
-    }
 }
 
 /// The events of some locks. Created by [`Client::watch`].
 #[must_use = "nothing is reported before `next`"]
 pub struct Watch {
     client: Client,
-    watched: Watched,
+    target: WatchTarget,
     /// Where the next request for each partition continues. `None` before the first reply.
     after: BTreeMap<PartitionId, Option<Bookmark>>,
     /// The partitions that have not continued yet.
@@ -146,14 +145,14 @@ pub struct Watch {
 impl fmt::Debug for Watch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Watch")
-            .field("watched", &self.watched)
+            .field("target", &self.target)
             .field("position", &self.position().to_string())
             .finish_non_exhaustive()
     }
 }
 
 impl Client {
-    /// Watches the locks with a prefix, or one [`Watched::Lock`], from now on. Locks that are held already are not
+    /// Watches the locks with a prefix, or one [`WatchTarget::Lock`], from now on. Locks that are held already are not
     /// reported. To get them too, call [`Client::list`] after this.
     ///
     /// ```no_run
@@ -168,8 +167,8 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError`] if a partition does not reply within the timeout.
-    pub async fn watch(&self, watched: impl Into<Watched>) -> Result<Watch, ClientError> {
-        self.watch_partitions(watched.into(), self.partitions().await?).await
+    pub async fn watch(&self, target: impl Into<WatchTarget>) -> Result<Watch, ClientError> {
+        self.watch_partitions(target.into(), self.partitions().await?).await
     }
 
     /// Continues a watch at its [`Watch::position`], for example after a restart of the program. The nodes keep only
@@ -177,15 +176,16 @@ impl Client {
     /// events after the position any more, the first call of [`Watch::next`] returns [`ClientError::Compacted`].
     ///
     /// # Errors
-    /// [`ClientError`] if no node replies, and [`ClientError::Compacted`] if the position is for other partitions:
-    /// it comes from the watch of another lock, or the cluster has another number of partitions.
-    pub async fn watch_after(&self, watched: impl Into<Watched>, position: &Position) -> Result<Watch, ClientError> {
-        let (watched, partitions) = (watched.into(), self.partitions().await?);
+    /// [`ClientError`] if no node replies, and [`ClientError::Compacted`] if the position is for other partitions.
+    /// Use a position only with the prefix or the lock that it came from; other mistakes are not noticed.
+    pub async fn watch_after(&self, target: impl Into<WatchTarget>, position: &Position) -> Result<Watch, ClientError> {
+        let (target, partitions) = (target.into(), self.partitions().await?);
         let has = |numbers: Range<u32>| position.revisions.keys().copied().eq(numbers.map(PartitionId));
-        if !has(watched.partitions(partitions)) && !has(0..partitions) {
+        // Earlier versions of `kapu watch --exact` printed positions with all partitions.
+        if !has(target.partitions(partitions)) && !has(0..partitions) {
             return Err(ClientError::Compacted);
         }
-        Ok(Watch::new(self, watched, partitions, position))
+        Ok(Watch::new(self, target, partitions, position))
     }
 
     /// Reports who holds the lock `name`, now and after each change: for example who leads an election.
@@ -195,15 +195,15 @@ impl Client {
     pub async fn observe(&self, name: &str) -> Result<Observer, ClientError> {
         let resource = Resource::new(name)?;
         Ok(Observer {
-            watch: self.watch(Watched::Lock(resource.clone())).await?,
+            watch: self.watch(WatchTarget::Lock(resource.clone())).await?,
             resource,
             last: None,
             has_news: true,
         })
     }
 
-    pub(super) async fn watch_partitions(&self, watched: Watched, partitions: u32) -> Result<Watch, ClientError> {
-        let mut watch = Watch::new(self, watched, partitions, &Position::default());
+    pub(super) async fn watch_partitions(&self, target: WatchTarget, partitions: u32) -> Result<Watch, ClientError> {
+        let mut watch = Watch::new(self, target, partitions, &Position::default());
         while watch.after.values().any(Option::is_none) {
             watch.receive().await?;
         }
@@ -212,17 +212,17 @@ impl Client {
 }
 
 impl Watch {
-    /// A partition that `position` does not have is watched from now on.
-    fn new(client: &Client, watched: Watched, partitions: u32, position: &Position) -> Self {
+    /// Partitions without a revision in `position` start with the next new event.
+    fn new(client: &Client, target: WatchTarget, partitions: u32, position: &Position) -> Self {
         let cluster = position.cluster;
-        let after = watched.partitions(partitions).map(PartitionId).map(|partition| {
+        let after = target.partitions(partitions).map(PartitionId).map(|partition| {
             let revision = position.revisions.get(&partition);
             (partition, revision.map(|&revision| Bookmark { cluster, revision }))
         });
         let mut watch = Self {
             client: client.clone(),
             after: after.collect(),
-            watched,
+            target,
             unanswered: BTreeSet::new(),
             requests: FuturesUnordered::new(),
             events: VecDeque::new(),
@@ -271,7 +271,7 @@ impl Watch {
             self.is_replaced = false;
             return Ok(());
         }
-        *self = client.watch_partitions(self.watched.clone(), partitions).await?;
+        *self = client.watch_partitions(self.target.clone(), partitions).await?;
         Err(ClientError::Compacted)
     }
 
@@ -307,7 +307,9 @@ impl Watch {
         let result = answer.and_then(|answer| match answer.outcome {
             Outcome::Watched { mut events, next } => {
                 // Nodes select only by prefix.
-                events.retain(|seen| self.watched.contains(&seen.event.resource));
+                if let WatchTarget::Lock(resource) = &self.target {
+                    events.retain(|seen| seen.event.resource == *resource);
+                }
                 self.unanswered.remove(&partition);
                 (self.events, self.last) = (events.into(), partition);
                 let before = self.after.insert(partition, Some(next)).flatten();
@@ -334,7 +336,7 @@ impl Watch {
         let (client, after) = (self.client.clone(), self.after[&partition]);
         let request = Request::Watch(lock::WatchRequest {
             partition,
-            prefix: self.watched.prefix().to_owned(),
+            prefix: self.target.prefix().to_owned(),
             after,
         });
         let answer = async move {

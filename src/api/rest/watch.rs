@@ -13,8 +13,8 @@ use utoipa::{IntoParams, ToSchema};
 use super::Node;
 use super::extract::Params;
 use super::problem::{Kind, Problem};
-use crate::client::{ClientError, Watch, Watched};
-use crate::limits::WATCHED_PARTITIONS_MAX;
+use crate::client::{ClientError, Watch, WatchTarget};
+use crate::limits::{LOCK_WATCH_WEIGHT_MAX, WATCHED_PARTITIONS_MAX};
 use crate::types::{Resource, check_prefix};
 
 #[derive(Deserialize, IntoParams)]
@@ -33,10 +33,10 @@ pub struct Selection {
 }
 
 impl Selection {
-    fn watched(&self) -> Result<Watched, Problem> {
+    fn target(&self) -> Result<WatchTarget, Problem> {
         match (&self.resource, self.prefix.as_str()) {
-            (None, prefix) => Ok(Watched::Prefix(check_prefix(prefix)?)),
-            (Some(name), "") => Ok(Watched::Lock(Resource::new(name)?)),
+            (None, prefix) => Ok(WatchTarget::Prefix(check_prefix(prefix)?)),
+            (Some(name), "") => Ok(WatchTarget::Lock(Resource::new(name)?)),
             (Some(_), _) => Err(Problem::new(
                 Kind::InvalidInput,
                 "give either resource or prefix, not both",
@@ -72,20 +72,18 @@ pub async fn watch(
     Params(selection): Params<Selection>,
 ) -> Result<impl IntoResponse, Problem> {
     let proxy = entrance.proxy();
-    let (client, watched) = (proxy.client(), selection.watched()?);
-    let prefix = watched.prefix().to_owned();
+    let (client, target) = (proxy.client(), selection.target()?);
+    let prefix = target.prefix().to_owned();
     let last = headers
         .get("last-event-id")
         .map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
-    let partitions = watched.partitions(entrance.partitions());
-    let permit = entrance
-        .watch_permit(partitions.end - partitions.start)
-        .ok_or_else(|| too_many(entrance.partitions()))?;
+    let weight = weight(&target, entrance.partitions());
+    let permit = entrance.watch_permit(weight).ok_or_else(|| too_many(weight))?;
     let watch = match last.or(selection.after) {
-        None => client.watch(watched).await?,
+        None => client.watch(target).await?,
         Some(id) => {
             let position = id.parse().map_err(|error| Problem::new(Kind::InvalidInput, error))?;
-            client.watch_after(watched, &position).await?
+            client.watch_after(target, &position).await?
         }
     };
     let started = event(&watch, serde_json::Map::new()).event("started");
@@ -98,11 +96,18 @@ pub async fn watch(
     Ok(Sse::new(events).keep_alive(KeepAlive::default()))
 }
 
-fn too_many(partitions: u32) -> Problem {
-    let limit = WATCHED_PARTITIONS_MAX / partitions as usize;
+/// How much of [`WATCHED_PARTITIONS_MAX`] a watch uses.
+fn weight(target: &WatchTarget, partitions: u32) -> u32 {
+    match target {
+        WatchTarget::Prefix(_) => partitions,
+        WatchTarget::Lock(_) => partitions.min(LOCK_WATCH_WEIGHT_MAX),
+    }
+}
+
+fn too_many(weight: u32) -> Problem {
+    let limit = WATCHED_PARTITIONS_MAX / weight as usize;
     let detail = format!(
-        "this node has too many watches: it serves {limit} with `prefix`, or {WATCHED_PARTITIONS_MAX} with `resource`; use another node, or share one \
-         watch with a shorter prefix"
+        "this node has too many watches: it serves at most {limit} like this one; use another node, or share one watch with a shorter prefix"
     );
     Problem::new(Kind::Full, detail)
 }

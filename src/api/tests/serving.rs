@@ -103,29 +103,38 @@ async fn grpc_over_http_1_is_refused_before_its_body() {
 async fn a_watch_over_rest_is_refused_before_its_requests_exceed_the_limit() {
     let mut served = start_with(limits::PARTITIONS_MAX).await;
     let address = served.address;
-    let watch = async |selection: &str| {
-        let mut stream = TcpStream::connect(address).await.unwrap();
-        let call =
-            format!("GET /v1/watch?{selection}&after=0000000000000005/0:1.0.1 HTTP/1.1\r\nHost: localhost\r\n\r\n");
-        stream.write_all(call.as_bytes()).await.unwrap();
-        let mut head = [0; 12];
-        stream.read_exact(&mut head).await.unwrap();
-        (String::from_utf8_lossy(&head[9..]).into_owned(), stream)
-    };
+    let watch = async || open_watch(address, "prefix=").await;
     let mut open = Vec::new();
     for _ in 0..limits::WATCHED_PARTITIONS_MAX / limits::PARTITIONS_MAX as usize {
-        let (status, stream) = watch("prefix=").await;
+        let (status, stream) = watch().await;
         assert_eq!(status, "200");
         open.push((stream, served.next().await));
     }
-    assert_eq!(watch("prefix=").await.0, "429");
+    assert_eq!(watch().await.0, "429");
     open.pop();
-    while watch("prefix=").await.0 != "200" {}
-    // Several watches of one lock fit into the room of that one.
-    let mut of_one_lock = Vec::new();
-    while of_one_lock.len() < 3 {
-        let (status, stream) = watch("resource=a").await;
-        assert!(status == "200" || of_one_lock.is_empty(), "{status}");
-        of_one_lock.extend((status == "200").then_some(stream));
+    while watch().await.0 != "200" {}
+}
+
+/// Symptom: the watches of one lock at one node took all places for watchers of its partition.
+#[tokio::test]
+async fn a_watch_of_one_lock_counts_as_several_requests() {
+    let room = 3 * limits::LOCK_WATCH_WEIGHT_MAX;
+    let mut served = start_with(u32::try_from(limits::WATCHED_PARTITIONS_MAX).unwrap() - room).await;
+    let mut open = Vec::new();
+    for selection in ["prefix=", "resource=a", "resource=a", "resource=b"] {
+        let (status, stream) = open_watch(served.address, selection).await;
+        assert_eq!(status, "200", "{selection}");
+        open.push((stream, served.next().await));
     }
+    assert_eq!(open_watch(served.address, "resource=c").await.0, "429");
+}
+
+/// Returns the status, and the connection that keeps the watch open.
+async fn open_watch(address: std::net::SocketAddr, selection: &str) -> (String, TcpStream) {
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    let call = format!("GET /v1/watch?{selection}&after=0000000000000005/0:1.0.1 HTTP/1.1\r\nHost: localhost\r\n\r\n");
+    stream.write_all(call.as_bytes()).await.unwrap();
+    let mut head = [0; 12];
+    stream.read_exact(&mut head).await.unwrap();
+    (String::from_utf8_lossy(&head[9..]).into_owned(), stream)
 }

@@ -24,7 +24,7 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(12);
 /// The pause between two searches.
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 
-/// Waits until the cluster at `endpoints` has admitted the node, and starts it. A member already has a `home`.
+/// Waits until the cluster at `endpoints` has admitted the node, and starts it. `home` is `None` for a new node.
 ///
 /// # Errors
 /// [`Failure`] if the node cannot start, or if the cluster refuses it.

@@ -4,7 +4,7 @@
 //! nodes have the events.
 
 use super::Proxy;
-use crate::client::{Client, ClientError, Watch, Watched};
+use crate::client::{Client, ClientError, Watch, WatchTarget};
 use crate::lock::{EventKind, Holder};
 use crate::types::{FencingToken, Info, Owner, Resource};
 
@@ -88,8 +88,8 @@ impl Holders {
         let (client, name) = (&self.proxy.client, self.resource.as_str());
         let mut before = observed_holder(client, name).await?;
         loop {
-            let (began, watched) = (client.now(), Watched::Lock(self.resource.clone()));
-            let mut watch = client.watch_partitions(watched, self.proxy.partitions).await?;
+            let (began, target) = (client.now(), WatchTarget::Lock(self.resource.clone()));
+            let mut watch = client.watch_partitions(target, self.proxy.partitions).await?;
             let mut holder = observed_holder(client, name).await?;
             if holder != before {
                 // If the change came after the start of the watch, its event needs only one more round trip.

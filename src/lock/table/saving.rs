@@ -82,11 +82,7 @@ impl Table {
             let reason = format!("lock {resource} has token {token}, above the grant counter {counter}");
             return Err(RestoreError(reason));
         }
-        let broken = |rule| {
-            RestoreError(format!(
-                "the hold of {resource} with token {token} breaks a rule: {rule}"
-            ))
-        };
+        let broken = |rule| RestoreError(format!("lock {resource} with token {token} breaks this rule: {rule}"));
         self.holds.try_insert(resource.clone(), hold).map_err(broken)
     }
 
