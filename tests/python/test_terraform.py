@@ -23,7 +23,8 @@ class EmptyState(http.server.BaseHTTPRequestHandler):
 
     def do_GET(self):
         self.rfile.read(int(self.headers.get("content-length", 0)))
-        self.send_response(204)
+        # No token of kapu may arrive here.
+        self.send_response(400 if "authorization" in self.headers else 204)
         self.end_headers()
 
     do_POST = do_GET
@@ -44,11 +45,11 @@ def apply(request, tmp_path, state_address, name):
     (tmp_path / "main.tf").write_text(CONFIGURATION)
     started = []
 
-    def apply(node, **settings):
-        url = f"{node.url}/v1/terraform/{name}"
+    def apply(node, login="", **settings):
+        url = f"{node.url}/v1/terraform/{name}".replace("//", f"//{login}")
         settings |= {"address": state_address, "lock_address": url, "unlock_address": url}
         variables = {f"TF_HTTP_{key.upper()}": value for key, value in settings.items()}
-        # Without the last one, terraform asks the internet for its latest version.
+        # Without CHECKPOINT_DISABLE, terraform asks the internet for its latest version.
         variables |= {"PATH": os.environ["PATH"], "HOME": tmp_path, "CHECKPOINT_DISABLE": "1"}
         options = {"cwd": tmp_path, "env": variables, "text": True}
         if not started:
@@ -80,9 +81,10 @@ def test_a_run_keeps_out_another_one_while_the_leader_is_killed(apply, cluster, 
 
 def test_a_run_needs_a_certificate_or_a_token(apply, secure, name):
     node, permissions = secure.nodes[0], f'use = ["{name}"]'
-    folder, token = secure.with_certificate(f"a{name}", permissions).folder, secure.with_token(f"b{name}", permissions).token
+    folder = secure.with_certificate(f"a{name}", permissions).folder
+    token = secure.with_token(f"b{name}", permissions).token
     ca, certificate, key = ((folder / file).read_text() for file in ("ca.crt", "tls.crt", "tls.key"))
     trust = {"client_ca_certificate_pem": ca}
     confirm(apply(node, **trust, client_certificate_pem=certificate, client_private_key_pem=key), code=0)
-    confirm(apply(node, **trust, username="any", password=token), code=0)
+    confirm(apply(node, **trust, login=f"any:{token}@"), code=0)
     assert "requires auth" in confirm(apply(node, **trust), code=1)
