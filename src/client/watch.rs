@@ -259,7 +259,12 @@ impl Watch {
             if self.is_replaced {
                 Box::pin(self.check_partitions()).await?;
             }
-            self.receive().await?;
+            let received = self.receive().await;
+            // A partition that the new cluster lacks seems to have no leader.
+            if self.is_replaced && received.as_ref().is_err_and(ClientError::is_retryable) {
+                Box::pin(self.check_partitions()).await?;
+            }
+            received?;
         }
     }
 

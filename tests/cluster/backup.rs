@@ -1,9 +1,9 @@
 //! A backup under load, and a new cluster from it with another number of partitions.
 
-use kapu::client::Client;
+use kapu::client::{Client, ClientError, WatchTarget};
 use kapu::types::NodeId;
 
-use crate::harness::Cluster;
+use crate::harness::{Cluster, PARTITIONS};
 use crate::ledger::{HELD, Ledger};
 use crate::load::Load;
 use crate::process::stderr;
@@ -76,4 +76,26 @@ async fn a_running_client_continues_with_the_restored_cluster() {
     cluster.settled(second).await;
     cluster.remove(NodeId(1)).await;
     check(&cluster.client().await).await;
+}
+
+/// Symptom: the watch said that its partition had no leader, although that partition did not exist any more.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_follows_its_lock_after_a_restore_with_fewer_partitions() {
+    let (mut cluster, folder) = (Cluster::start(1).await, tempfile::tempdir().unwrap());
+    let file = folder.path().join("backup").display().to_string();
+    let client = cluster.client().await;
+    let watched = (0..)
+        .map(|number| name(&format!("watched-{number}")))
+        .find(|lock| lock.partition(PARTITIONS).0 > 0)
+        .unwrap();
+    let mut watch = client.watch(WatchTarget::Lock(watched.clone())).await.unwrap();
+    expect(&cluster, &["backup", &file], 0, "").await;
+
+    cluster.kill(NodeId(1));
+    cluster.restore(file.as_ref(), 1).await;
+    cluster.start_all();
+    cluster.ready().await;
+    assert_eq!(watch.next().await, Err(ClientError::Compacted));
+    must_lock(&client, &watched, &owner("next"), HELD).await;
+    assert_eq!(watch.next().await.unwrap().resource, watched);
 }
