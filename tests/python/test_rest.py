@@ -142,6 +142,29 @@ def test_the_examples_wait_while_no_node_can_serve(follower, name):
     assert example["take"](hold, LONG_MS) == follower.holder(name)["fencing_token"]
 
 
+def test_the_examples_wait_while_the_only_node_restarts(tmp_path, name, threads, caplog):
+    """Symptom: a waiter with 60 s of time gave up at once."""
+    with Cluster(tmp_path, []) as cluster:
+        [node] = cluster.nodes
+        success(lock(node, name, "a"))
+        taken = threads.submit(run_python_examples(node)["take"], {"resource": name, "owner": "b"}, LONG_MS)
+        poll(lambda: node.waiters(name))
+        node.kill()
+        poll(lambda: taken.done() or "still trying" in caplog.text)
+        cluster.heal()
+        unlock(node, name, "a")
+        assert taken.result(TIMEOUT) == node.holder(name)["fencing_token"]
+
+
+def test_the_examples_give_up_after_their_time(follower, name):
+    success(lock(follower, name, "a"))
+    example = run_python_examples(follower)
+    for node, error in (follower.url, "busy"), (f"http://{free_address()}", "no node"):
+        example["NODES"][:] = [node]
+        with pytest.raises(RuntimeError, match=error):
+            example["take"]({"resource": name, "owner": "b"}, LONG_MS, wait_ms=200)
+
+
 def test_the_examples_wait_for_a_busy_lock(follower, name, threads):
     success(lock(follower, name, "a"))
     example = run_python_examples(follower)["lock"](name)
