@@ -288,9 +288,9 @@ pub const PLACES_UNCHECKED_MAX: usize = PLACES_KEPT_MAX / 16;
 /// watches. Above it, a new watch is refused. The pipeline to a leader takes as many; if other watches also use it,
 /// some are retried.
 pub const WATCHED_PARTITIONS_MAX: usize = PIPELINE_WAITERS_MAX;
-/// A REST watch of one lock counts as this many requests, unless there are fewer partitions. Otherwise the watches of
-/// one lock at one node could take all places for watchers of its partition.
-pub const LOCK_WATCH_WEIGHT_MAX: u32 = 16;
+/// A REST watch counts as at least this many requests. Otherwise the watches at one node could take all
+/// [`WATCHERS_MAX_DEFAULT`] places of a partition.
+pub const WATCH_WEIGHT_MIN: u32 = 16;
 /// The maximum number of requests in progress in one stream of Kahuna or etcd. At the limit, the stream is not read.
 pub const STREAM_REQUESTS_MAX: usize = 256;
 /// The maximum number of partitions in which one call renews or ends a lease of etcd at a time. The limit is not shared

@@ -9,7 +9,7 @@ const _: () = {
     // One stream of keep-alives leaves room for other clients.
     assert!(STREAM_REQUESTS_MAX * LEASE_REQUESTS_MAX * 2 <= FORWARDED_REQUESTS_MAX);
     assert!(PARTITIONS_MAX as usize <= WATCHED_PARTITIONS_MAX);
-    assert!(WATCHED_PARTITIONS_MAX / LOCK_WATCH_WEIGHT_MAX as usize * 4 <= WATCHERS_MAX_DEFAULT);
+    assert!(WATCHED_PARTITIONS_MAX / WATCH_WEIGHT_MIN as usize * 4 <= WATCHERS_MAX_DEFAULT);
     assert!(PEER_CONNECTIONS_MAX > NODES_MAX * 2 + 64);
     assert!(RESOURCE_BYTES_MAX + OWNER_BYTES_MAX + INFO_BYTES_MAX + 256 <= REQUEST_BYTES_MAX);
     assert!(REQUEST_BYTES_MAX <= COMMAND_BYTES_MAX);

@@ -14,7 +14,7 @@ use super::Node;
 use super::extract::Params;
 use super::problem::{Kind, Problem};
 use crate::client::{ClientError, Watch, WatchTarget};
-use crate::limits::{LOCK_WATCH_WEIGHT_MAX, WATCHED_PARTITIONS_MAX};
+use crate::limits::{WATCH_WEIGHT_MIN, WATCHED_PARTITIONS_MAX};
 use crate::types::{Resource, check_prefix};
 
 #[derive(Deserialize, IntoParams)]
@@ -99,8 +99,8 @@ pub async fn watch(
 /// How much of [`WATCHED_PARTITIONS_MAX`] a watch uses.
 fn weight(target: &WatchTarget, partitions: u32) -> u32 {
     match target {
-        WatchTarget::Prefix(_) => partitions,
-        WatchTarget::Lock(_) => partitions.min(LOCK_WATCH_WEIGHT_MAX),
+        WatchTarget::Prefix(_) => partitions.max(WATCH_WEIGHT_MIN),
+        WatchTarget::Lock(_) => WATCH_WEIGHT_MIN,
     }
 }
 
@@ -140,4 +140,21 @@ async fn next(watch: Option<Watch>, prefix: String) -> Option<(Event, Option<Wat
 fn event(watch: &Watch, data: impl Serialize) -> Event {
     let event = Event::default().id(watch.position().to_string());
     event.json_data(data).expect("all events are JSON")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::{PARTITIONS_MAX, WATCHERS_MAX_DEFAULT};
+
+    /// Symptom: with up to four partitions, one node accepted enough watches to fill them.
+    #[test]
+    fn the_watches_of_one_node_do_not_fill_a_partition() {
+        for target in ["a".into(), WatchTarget::Lock(Resource::new("a").unwrap())] {
+            for partitions in 1..=PARTITIONS_MAX {
+                let watches = WATCHED_PARTITIONS_MAX / weight(&target, partitions) as usize;
+                assert!(watches < WATCHERS_MAX_DEFAULT, "{target:?}, {partitions} partitions");
+            }
+        }
+    }
 }

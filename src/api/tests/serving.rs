@@ -118,7 +118,7 @@ async fn a_watch_over_rest_is_refused_before_its_requests_exceed_the_limit() {
 /// Symptom: the watches of one lock at one node took all places for watchers of its partition.
 #[tokio::test]
 async fn a_watch_of_one_lock_counts_as_several_requests() {
-    let room = 3 * limits::LOCK_WATCH_WEIGHT_MAX;
+    let room = 3 * limits::WATCH_WEIGHT_MIN;
     let mut served = start_with(u32::try_from(limits::WATCHED_PARTITIONS_MAX).unwrap() - room).await;
     let mut open = Vec::new();
     for selection in ["prefix=", "resource=a", "resource=a", "resource=b"] {
