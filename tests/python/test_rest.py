@@ -7,6 +7,7 @@ import json
 import os
 import re
 import shutil
+import socket
 import subprocess
 import time
 import types
@@ -16,7 +17,7 @@ import requests
 from kapu.v1 import lock_pb2, lock_pb2_grpc
 
 from kapu_client import partition_of
-from nodes import LONG_MS, PARTITIONS, ROOT, TIMEOUT, Cluster, environment, free_address, poll
+from nodes import LONG_MS, PARTITIONS, ROOT, TIMEOUT, Cluster, environment, free_address, kapu, poll
 
 
 def success(reply):
@@ -163,6 +164,18 @@ def test_the_examples_give_up_after_their_time(follower, name):
         example["NODES"][:] = [node]
         with pytest.raises(RuntimeError, match=error):
             example["take"]({"resource": name, "owner": "b"}, LONG_MS, wait_ms=200)
+
+
+def test_the_examples_repeat_a_wait_with_the_rest_of_its_time(follower):
+    example, waits = run_python_examples(follower), []
+
+    def fail_after_40_s(_url, json, **_):
+        waits.append(json["wait_ms"])
+        raise requests.ConnectionError
+
+    example["time"] = types.SimpleNamespace(monotonic=lambda: 40 * len(waits))
+    example["requests"] = types.SimpleNamespace(post=fail_after_40_s, RequestException=requests.RequestException)
+    assert example["call"]("lock", wait_ms=60_000) is None and waits == [60_000, 20_000, 0]
 
 
 def test_the_examples_wait_for_a_busy_lock(follower, name, threads):
@@ -491,3 +504,18 @@ def test_the_command_watch_ends_without_a_reader_while_it_hides_events(follower,
         finally:
             watcher.kill()
     assert watcher.returncode == 0
+
+
+def test_the_command_list_waits_for_a_node_that_restarts(tmp_path, name, threads):
+    """Symptom: lists and watches gave up after one attempt, and said that they had tried for 10 s."""
+    with Cluster(tmp_path, []) as cluster:
+        [node] = cluster.nodes
+        success(lock(node, name, "a"))
+        node.kill()
+        host, port = node.address.split(":")
+        with socket.create_server((host, int(port))) as server:
+            server.settimeout(TIMEOUT)
+            listed = threads.submit(kapu, "list", f"--timeout={TIMEOUT}s", "--endpoints", node.address)
+            server.accept()[0].close()
+        cluster.heal()
+        assert name in listed.result()

@@ -49,11 +49,24 @@ impl Client {
         }
     }
 
-    /// The number of partitions of the cluster.
+    /// The number of partitions of the cluster. Tries again until the timeout is over.
     pub(in crate::client) async fn partitions(&self) -> Result<u32, ClientError> {
+        let (start, mut backoff) = (self.now(), Backoff::new(FIND_PAUSE_MIN, FIND_PAUSE_MAX));
         if self.must_find_cluster() {
             self.find_cluster(self.timeout).await?;
         }
+        loop {
+            match self.request_partitions().await {
+                Err(error) if error.is_retryable() && self.now().saturating_sub(start) < self.timeout => {}
+                result => return result,
+            }
+            let pause = self.pause(&mut backoff);
+            self.core.env.clock.sleep(pause).await;
+        }
+    }
+
+    /// Asks one endpoint after the other for the number of partitions.
+    async fn request_partitions(&self) -> Result<u32, ClientError> {
         let mut last = "no node knows the cluster".to_owned();
         let endpoints = lock(&self.core.router).endpoints();
         let mut refusals = Vec::new();
