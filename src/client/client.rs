@@ -85,7 +85,7 @@ struct Core {
     configured: Option<String>,
     /// The cluster that requests name, once known. A client with one endpoint learns it from a status reply, or never.
     cluster: OnceCell<AtomicU64>,
-    /// Why the cluster is not known yet.
+    /// Why the last attempt to find out the cluster or its partitions has failed.
     reasons: Mutex<Reasons>,
     /// The nodes that the founding of the cluster waits for, if a node has reported that it is not founded yet.
     founding: Mutex<Option<String>>,

@@ -15,7 +15,7 @@ use super::endpoint::Endpoint;
 use crate::status::NodeStatus;
 use crate::types::{ClusterId, PartitionId};
 
-/// Why the cluster of the endpoints is not known yet.
+/// Why the cluster of the endpoints, or its number of partitions, is not known yet.
 #[derive(Clone)]
 pub enum Reasons {
     /// Too few nodes of one cluster reply, and at least one of them reports a partition without a leader.

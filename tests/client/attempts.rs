@@ -293,3 +293,25 @@ fn every_endpoint_returns_its_status_or_an_error() {
     );
     assert_eq!(executor.world.now(), ms(2000));
 }
+
+/// Symptom: a list waited for each node that hangs, beyond its timeout.
+#[test]
+fn a_list_keeps_its_timeout_while_nodes_hang() {
+    for (last, time_max) in [(Health::Up, ms(600)), (Health::Hung, ms(1000))] {
+        let (mut executor, cluster, client) = setup();
+        let (world, client) = (executor.world.clone(), client.with_timeout(ms(1000)));
+        executor.block_on(async move {
+            client.request(get("a")).await.unwrap();
+            cluster.lock().health = vec![Health::Hung, Health::Hung, last];
+            let start = world.now();
+            match client.list("").await {
+                Ok(_) => assert_eq!(last, Health::Up),
+                Err(error) => assert!(
+                    last == Health::Hung && error.to_string().contains("it does not answer"),
+                    "{error}"
+                ),
+            }
+            assert!(world.now() - start <= time_max, "{last:?}: {:?}", world.now() - start);
+        });
+    }
+}

@@ -1,8 +1,10 @@
-//! Finds out the cluster of the endpoints before the first request.
+//! Finds out the cluster of the endpoints before the first request, and its partitions before a list or a watch.
 
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 
 use super::{Client, STATUS_TIMEOUT_MAX, lock};
@@ -17,6 +19,8 @@ const FIND_PAUSE_MIN: Duration = Duration::from_millis(10);
 const FIND_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// Once more than half of the endpoints have named the same cluster, the client waits this much longer for the others.
 const FIND_GRACE: Duration = Duration::from_millis(50);
+/// If an endpoint has not named the partitions after this time, the client also asks the next one.
+const NEXT_ENDPOINT_AFTER: Duration = Duration::from_millis(200);
 
 impl Client {
     /// Whether the cluster must be found out before the next request. A client with a single endpoint and no configured
@@ -28,69 +32,86 @@ impl Client {
 
     /// Finds out the cluster of the endpoints.
     pub(super) async fn find_cluster(&self, timeout: Duration) -> Result<(), ClientError> {
-        let core = &*self.core;
-        let found = core.cluster.get_or_try_init(async || {
-            let mut backoff = Backoff::new(FIND_PAUSE_MIN, FIND_PAUSE_MAX);
-            loop {
-                if let Some(cluster) = self.request_cluster(timeout).await? {
-                    return Ok(AtomicU64::new(cluster.0));
-                }
-                let pause = self.pause(&mut backoff);
-                core.env.clock.sleep(pause).await;
-            }
+        let found = self.core.cluster.get_or_try_init(async || {
+            let cluster = self.repeat(|| self.request_cluster(timeout)).await?;
+            Ok(AtomicU64::new(cluster.0))
         });
-        tokio::select! {
-            biased;
-            found = found => found.map(|_| ()),
-            () = core.env.clock.sleep(timeout) => Err(match lock(&core.reasons).clone() {
-                Reasons::NoLeader(reason) => ClientError::NoLeader { timeout, reason },
-                Reasons::Other(last) => ClientError::Unreachable { endpoints: self.endpoints_text(), timeout, last },
-            }),
-        }
+        self.within(timeout, found).await.map(|_| ())
     }
 
     /// The number of partitions of the cluster. Tries again until the timeout is over.
     pub(in crate::client) async fn partitions(&self) -> Result<u32, ClientError> {
-        let (start, mut backoff) = (self.now(), Backoff::new(FIND_PAUSE_MIN, FIND_PAUSE_MAX));
-        if self.must_find_cluster() {
-            self.find_cluster(self.timeout).await?;
-        }
+        let found = async {
+            if self.must_find_cluster() {
+                self.find_cluster(self.timeout).await?;
+            }
+            self.repeat(|| self.request_partitions()).await
+        };
+        self.within(self.timeout, found).await
+    }
+
+    /// Repeats an attempt, with pauses, while it returns `None`.
+    async fn repeat<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<Option<T>, ClientError>>,
+    {
+        let mut backoff = Backoff::new(FIND_PAUSE_MIN, FIND_PAUSE_MAX);
         loop {
-            match self.request_partitions().await {
-                Err(error) if error.is_retryable() && self.now().saturating_sub(start) < self.timeout => {}
-                result => return result,
+            if let Some(found) = attempt().await? {
+                return Ok(found);
             }
             let pause = self.pause(&mut backoff);
             self.core.env.clock.sleep(pause).await;
         }
     }
 
-    /// Asks one endpoint after the other for the number of partitions.
-    async fn request_partitions(&self) -> Result<u32, ClientError> {
-        let mut last = "no node knows the cluster".to_owned();
-        let endpoints = lock(&self.core.router).endpoints();
-        let mut refusals = Vec::new();
-        for endpoint in &endpoints {
-            let timeout = self.timeout.min(STATUS_TIMEOUT_MAX);
-            match self.core.env.caller.status(endpoint.as_str(), timeout).await {
-                Ok(status) if self.core.is_of_cluster(&status) && !status.partitions.is_empty() => {
-                    return Ok(u32::try_from(status.partitions.len()).unwrap_or(u32::MAX));
-                }
-                Ok(_) => {}
-                Err(error) => {
-                    refusals.extend(error.unauthenticated().cloned());
-                    last = error.reason();
-                }
+    /// Ends a search after `timeout`, with the reasons that its attempts have kept in the core.
+    async fn within<T>(
+        &self,
+        timeout: Duration,
+        search: impl Future<Output = Result<T, ClientError>>,
+    ) -> Result<T, ClientError> {
+        tokio::select! {
+            biased;
+            found = search => found,
+            () = self.core.env.clock.sleep(timeout) => Err(match lock(&self.core.reasons).clone() {
+                Reasons::NoLeader(reason) => ClientError::NoLeader { timeout, reason },
+                Reasons::Other(last) => ClientError::Unreachable { endpoints: self.endpoints_text(), timeout, last },
+            }),
+        }
+    }
+
+    /// Asks one endpoint after the other for the number of partitions; not all at once, because a status may be large.
+    /// `None` if they must be asked again.
+    async fn request_partitions(&self) -> Result<Option<u32>, ClientError> {
+        let core = &*self.core;
+        let endpoints = lock(&core.router).endpoints();
+        let (mut unasked, mut calls, mut refusals) = (endpoints.iter(), FuturesUnordered::new(), Vec::new());
+        let next_after = NEXT_ENDPOINT_AFTER.min(self.timeout / 4);
+        loop {
+            if let Some(endpoint) = unasked.next() {
+                calls.push(core.env.caller.status(endpoint.as_str(), status_timeout(self.timeout)));
             }
+            let answer = tokio::select! {
+                biased;
+                answer = calls.next() => answer,
+                () = core.env.clock.sleep(next_after) => continue,
+            };
+            let reason = match answer {
+                Some(Ok(status)) if core.is_of_cluster(&status) && !status.partitions.is_empty() => {
+                    return Ok(Some(u32::try_from(status.partitions.len()).unwrap_or(u32::MAX)));
+                }
+                Some(Ok(_)) => "no node knows the cluster".to_owned(),
+                Some(Err(error)) => {
+                    refusals.extend(error.unauthenticated().cloned());
+                    error.reason()
+                }
+                None => break,
+            };
+            *lock(&core.reasons) = Reasons::Other(reason);
         }
-        if let Some(denied) = refusals.into_iter().nth(endpoints.len() / 2) {
-            return Err(denied.into());
-        }
-        Err(ClientError::Unreachable {
-            endpoints: self.endpoints_text(),
-            timeout: self.timeout,
-            last,
-        })
+        let denied = refusals.into_iter().nth(endpoints.len() / 2);
+        denied.map_or(Ok(None), |denied| Err(denied.into()))
     }
 
     /// Requests the status of all endpoints in parallel, with a timeout of half of `timeout`. `None` if the endpoints
@@ -100,10 +121,7 @@ impl Client {
         let (sender, mut answers) = mpsc::channel(core.endpoints.len());
         for endpoint in &core.endpoints {
             let (sender, endpoint) = (sender.clone(), endpoint.clone());
-            let call = core
-                .env
-                .caller
-                .status(endpoint.as_str(), (timeout / 2).min(STATUS_TIMEOUT_MAX));
+            let call = core.env.caller.status(endpoint.as_str(), status_timeout(timeout));
             let ask = async move {
                 // The send fails if the client has found its cluster in the meantime.
                 let _ = sender.send((endpoint, call.await)).await;
@@ -157,4 +175,9 @@ impl Client {
             (cluster, _) => Ok(cluster),
         }
     }
+}
+
+/// The time for one status request of a search. It ends before the search, so that the error can name the reason.
+fn status_timeout(search_timeout: Duration) -> Duration {
+    (search_timeout / 2).min(STATUS_TIMEOUT_MAX)
 }
