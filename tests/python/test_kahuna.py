@@ -138,6 +138,7 @@ def test_a_lock_stays_held_when_its_leader_is_killed(locker, cluster, name, part
         ({"durability": 7}, "is 7; give the number 0 for an ephemeral lock, or 1"),
         ({"Durability": 1, "durability": 0}, "twice"),
         ({"durability": "Persistent"}, 'durability is "Persistent"; give the number 0 for an ephemeral lock, or 1'),
+        ({"durability": "x" * 1000}, 'durability is "' + "x" * 39 + "; give"),
         ({"durability": None}, "durability is null; give the number 0"),
         ({"lockId": "eW91"}, "the field owner twice"),
     ],

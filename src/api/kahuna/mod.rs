@@ -57,8 +57,10 @@ impl Failure {
     }
 
     fn durability(value: impl Display) -> Self {
+        // A JSON value ignores the precision, which cuts a long text.
+        let value = value.to_string();
         Self::invalid(format_args!(
-            "durability is {value}; give the number 0 for an ephemeral lock, or 1 for a persistent one"
+            "durability is {value:.40}; give the number 0 for an ephemeral lock, or 1 for a persistent one"
         ))
     }
 }
