@@ -136,10 +136,9 @@ pub struct Watch {
     last: PartitionId,
     /// The revision in that partition after the last event that the program has taken.
     delivered: Revision,
-    /// The number of partitions of the cluster.
-    partitions: u32,
-    /// Another cluster has replaced the watched one, and may have another number of partitions.
-    is_replaced: bool,
+    /// Starts the watch that replaces this one after a recovery or a restore. The new cluster has other revisions, and
+    /// may have another number of partitions. It is kept here, because the program may cancel [`Watch::next`].
+    successor: Option<BoxFuture<'static, Result<Self, ClientError>>>,
 }
 
 impl fmt::Debug for Watch {
@@ -228,8 +227,7 @@ impl Watch {
             events: VecDeque::new(),
             last: PartitionId::default(),
             delivered: Revision::default(),
-            partitions,
-            is_replaced: false,
+            successor: None,
         };
         watch
             .after
@@ -256,28 +254,23 @@ impl Watch {
                 self.delivered = seen.revision;
                 return Ok(seen.event);
             }
-            if self.is_replaced {
-                Box::pin(self.check_partitions()).await?;
+            if let Some(successor) = &mut self.successor {
+                let (started, had_begun) = (successor.await, self.has_begun());
+                // After an error, the next reply of a partition starts another one.
+                self.successor = None;
+                *self = started?;
+                if !had_begun {
+                    self.unanswered = self.after.keys().copied().collect();
+                }
+                return Err(ClientError::Compacted);
             }
-            let received = self.receive().await;
-            // A partition that the new cluster lacks seems to have no leader.
-            if self.is_replaced && received.as_ref().is_err_and(ClientError::is_retryable) {
-                Box::pin(self.check_partitions()).await?;
-            }
-            received?;
+            self.receive().await?;
         }
     }
 
-    /// Begins anew if `kapu restore` has changed the number of partitions.
-    async fn check_partitions(&mut self) -> Result<(), ClientError> {
-        let client = self.client.clone();
-        let partitions = client.partitions().await?;
-        if partitions == self.partitions {
-            self.is_replaced = false;
-            return Ok(());
-        }
-        *self = client.watch_partitions(self.target.clone(), partitions).await?;
-        Err(ClientError::Compacted)
+    fn prepare_successor(&mut self) {
+        let (client, target) = (self.client.clone(), self.target.clone());
+        self.successor = Some(Box::pin(async move { client.watch(target).await }));
     }
 
     /// The position after the last event that [`Watch::next`] has returned.
@@ -300,15 +293,7 @@ impl Watch {
     async fn receive(&mut self) -> Result<(), ClientError> {
         let reply = self.requests.next().await;
         let (partition, answer) = reply.expect("each partition has a request");
-        let cluster = match answer.as_ref().map(|answer| &answer.outcome) {
-            Ok(Outcome::Compacted { next }) => Some(next.cluster),
-            // The new cluster may lack this partition.
-            Err(_) => self.client.request_cluster_id().known(),
-            Ok(_) => None,
-        };
-        self.is_replaced |= self.after[&partition]
-            .zip(cluster)
-            .is_some_and(|(after, cluster)| after.cluster != cluster);
+        let before = self.after[&partition];
         let result = answer.and_then(|answer| match answer.outcome {
             Outcome::Watched { mut events, next } => {
                 // Nodes select only by prefix.
@@ -317,8 +302,12 @@ impl Watch {
                 }
                 self.unanswered.remove(&partition);
                 (self.events, self.last) = (events.into(), partition);
-                let before = self.after.insert(partition, Some(next)).flatten();
+                self.after.insert(partition, Some(next));
                 self.delivered = before.unwrap_or(next).revision;
+                Ok(())
+            }
+            Outcome::Compacted { next } if before.is_some_and(|before| before.cluster != next.cluster) => {
+                self.prepare_successor();
                 Ok(())
             }
             Outcome::Compacted { next } => {

@@ -140,9 +140,11 @@ impl Forwarder {
     async fn at_leader(&self, request: &Request, deadline: Duration) -> Result<Outcome, RequestError> {
         let partitions = self.node().partitions();
         let partition = request.partition(partitions);
+        if partition >= PartitionId::system(partitions) {
+            return self.0.own.answer_for_missing(partition, request);
+        }
         // A node without a cluster could not check the cluster of the request.
-        let cluster = self.node().cluster().filter(|_| partition.0 < partitions);
-        let cluster = cluster.ok_or_else(|| self.no_leader(partition))?;
+        let cluster = self.node().cluster().ok_or_else(|| self.no_leader(partition))?;
         let (mut hint, mut pause, mut asked_in) = (None, PAUSE_MIN, Term(0));
         loop {
             let (known, term) = (self.node().leader(partition), self.node().term(partition));

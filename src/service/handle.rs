@@ -13,7 +13,7 @@ use crate::node::NodeHandle;
 use crate::partition::watches::KeptEvent;
 use crate::partition::{self, Watched};
 use crate::trace;
-use crate::types::{ClusterId, FeatureLevel, InvalidInput, PartitionId, Permits, Term};
+use crate::types::{ClusterId, FeatureLevel, InvalidInput, PartitionId, Permits, Revision, Term};
 use crate::wire::lock;
 
 use super::keep_alive;
@@ -94,8 +94,7 @@ impl LockHandle {
             Request::Query(Query::List { partition, .. }) | Request::Watch(WatchRequest { partition, .. })
                 if partition >= PartitionId::system(partitions) =>
             {
-                // Perhaps this node belongs to no cluster yet, and does not know the number.
-                reply(Err(NotLeader::without_leader(partition, partitions).into()));
+                reply(self.answer_for_missing(partition, &request));
             }
             Request::Query(query) => {
                 let partition = query.partition(partitions);
@@ -106,6 +105,25 @@ impl LockHandle {
         }
     }
 
+    /// The answer to a request for a partition that this node does not have.
+    pub(super) fn answer_for_missing(
+        &self,
+        partition: PartitionId,
+        request: &Request,
+    ) -> Result<Outcome, RequestError> {
+        match (request, self.0.cluster()) {
+            // The cluster of the watcher had more partitions before `kapu restore`.
+            (Request::Watch(watch), Some(cluster)) if is_foreign(watch, cluster) => {
+                let revision = Revision::default();
+                Ok(Outcome::Compacted {
+                    next: Bookmark { cluster, revision },
+                })
+            }
+            // Perhaps this node belongs to no cluster yet, and does not know the number.
+            _ => Err(NotLeader::without_leader(partition, self.0.partitions()).into()),
+        }
+    }
+
     fn watch(
         &self,
         watch: WatchRequest,
@@ -113,8 +131,7 @@ impl LockHandle {
         reply: impl FnOnce(Result<Outcome, PartitionError>) + Send + 'static,
     ) {
         let cluster = self.0.cluster().unwrap_or_default();
-        // The bookmark of another cluster means nothing here, so the caller gets a new one.
-        let is_foreign = watch.after.is_some_and(|after| after.cluster != cluster);
+        let is_foreign = is_foreign(&watch, cluster);
         let after = watch.after.filter(|_| !is_foreign).map(|after| after.revision);
         let prefix = watch.prefix;
         let request = partition::WatchRequest { prefix, after };
@@ -153,6 +170,11 @@ impl LockHandle {
             "the node stopped before the outcome was known",
         )))
     }
+}
+
+/// Whether the bookmark is from another cluster. It means nothing here then, so the caller gets a new one.
+fn is_foreign(watch: &WatchRequest, cluster: ClusterId) -> bool {
+    watch.after.is_some_and(|after| after.cluster != cluster)
 }
 
 /// A waiter gets its reply after half of its lease, so that it can ask again before its place ends. With a lease

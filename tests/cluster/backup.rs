@@ -62,10 +62,7 @@ async fn a_running_client_continues_with_the_restored_cluster() {
         }
     };
     check(&client).await;
-    // The watch notices the new cluster, and then its partitions.
-    for _ in 0..2 {
-        assert!(watch.next().await.is_err(), "events are missing");
-    }
+    assert_eq!(watch.next().await, Err(ClientError::Compacted));
     assert!(watch.position().to_string().contains(",6:"));
     must_lock(&client, &watched, &owner("next"), HELD).await;
     assert_eq!(watch.next().await.unwrap().resource, watched);
@@ -98,4 +95,30 @@ async fn a_watch_follows_its_lock_after_a_restore_with_fewer_partitions() {
     assert_eq!(watch.next().await, Err(ClientError::Compacted));
     must_lock(&client, &watched, &owner("next"), HELD).await;
     assert_eq!(watch.next().await.unwrap().resource, watched);
+}
+
+/// Symptoms: each partition reported the gap. Until the last one had, the position mixed revisions of two clusters.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_reports_a_restore_once() {
+    let (mut cluster, folder) = (Cluster::start(1).await, tempfile::tempdir().unwrap());
+    let file = folder.path().join("backup").display().to_string();
+    let client = cluster.client().await;
+    let mut watch = client.watch("").await.unwrap();
+    let old = watch.position();
+    expect(&cluster, &["backup", &file], 0, "").await;
+
+    cluster.kill(NodeId(1));
+    cluster.restore(file.as_ref(), PARTITIONS).await;
+    cluster.start_all();
+    cluster.ready().await;
+    let mut late = client.watch_after("", &old).await.unwrap();
+    for (watch, has_begun) in [(&mut watch, true), (&mut late, false)] {
+        assert_eq!(watch.next().await, Err(ClientError::Compacted));
+        assert_eq!(watch.has_begun(), has_begun);
+    }
+    let continued = client.watch_after("", &watch.position()).await.unwrap();
+    must_lock(&client, &name("new"), &owner("next"), HELD).await;
+    for mut watch in [watch, late, continued] {
+        assert_eq!(watch.next().await.unwrap().resource, name("new"));
+    }
 }

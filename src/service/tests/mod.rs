@@ -134,6 +134,41 @@ async fn a_bookmark_of_another_cluster_is_replaced() {
     node.stop().await;
 }
 
+/// Symptom: after a restore with fewer partitions, a watcher waited for a leader of its old partition.
+#[tokio::test]
+async fn a_watcher_of_another_cluster_learns_of_this_one_also_if_its_partition_is_gone() {
+    let (node, locks) = start_one_of(1, FencingToken(1)).await;
+    locks.node().wait_for_leader(PartitionId(0)).await.unwrap();
+    let (own, forwarder) = (locks.node().cluster().unwrap(), forwarder(locks.clone()));
+    // Number 1 is the system partition.
+    for (number, cluster) in [(1, ClusterId(!own.0)), (9, ClusterId(!own.0)), (1, own)] {
+        let revision = Default::default();
+        let watch = Request::Watch(WatchRequest {
+            partition: PartitionId(number),
+            prefix: String::new(),
+            after: Some(Bookmark { cluster, revision }),
+        });
+        let result = locks.request(watch.clone()).await;
+        assert_eq!(forwarder.request(watch, Duration::MAX).await, result);
+        match result {
+            Ok(Outcome::Compacted { next }) if cluster != own => assert_eq!(next.cluster, own),
+            Err(RequestError::NotLeader(_)) if cluster == own => {}
+            other => panic!("partition {number}: {other:?}"),
+        }
+    }
+    node.stop().await;
+}
+
+fn forwarder(locks: LockHandle) -> Forwarder {
+    let (clock, spawn) = (Arc::new(SystemClock), Arc::new(crate::env::TokioSpawn));
+    let peers = Arc::new(crate::client::GrpcCaller::between_nodes(
+        clock.clone(),
+        spawn.clone(),
+        Default::default(),
+    ));
+    Forwarder::new(locks, peers, clock, spawn)
+}
+
 fn lock(owner: &str) -> Request {
     Request::Command(Command::Lock(
         Acquire::new(
@@ -282,13 +317,7 @@ async fn watchers_at_their_limit_do_not_block_other_requests() {
     use futures_util::FutureExt;
     let (node, locks) = start_one_of(1, FencingToken(1)).await;
     locks.node().wait_for_leader(PartitionId(0)).await.unwrap();
-    let (clock, spawn) = (Arc::new(SystemClock), Arc::new(crate::env::TokioSpawn));
-    let peers = Arc::new(crate::client::GrpcCaller::between_nodes(
-        clock.clone(),
-        spawn.clone(),
-        Default::default(),
-    ));
-    let forwarder = Forwarder::new(locks, peers, clock, spawn);
+    let forwarder = forwarder(locks);
     let watch = Request::Watch(WatchRequest {
         partition: PartitionId(0),
         prefix: String::new(),
