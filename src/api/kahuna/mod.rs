@@ -48,19 +48,23 @@ struct Call<'a> {
 /// The response to `GetLock` has the fields of all others.
 type Reply = pb::GetLockResponse;
 
+/// A reason may repeat a value of the request, so it is cut to this length.
+const REASON_CHARS_MAX: usize = 300;
+
 /// A call without an outcome: the type of its response, and the reason, for which the protocol has no field.
 struct Failure(ResponseType, String);
 
 impl Failure {
     fn invalid(reason: impl ToString) -> Self {
-        Self(ResponseType::InvalidInput, reason.to_string())
+        Self(
+            ResponseType::InvalidInput,
+            reason.to_string().chars().take(REASON_CHARS_MAX).collect(),
+        )
     }
 
     fn durability(value: impl Display) -> Self {
-        // A JSON value ignores the precision, which cuts a long text.
-        let value = value.to_string();
         Self::invalid(format_args!(
-            "durability is {value:.40}; give the number 0 for an ephemeral lock, or 1 for a persistent one"
+            "durability is {value}; give the number 0 for an ephemeral lock, or 1 for a persistent one"
         ))
     }
 }
