@@ -151,6 +151,11 @@ impl Retry {
         now: Duration,
         rng: &mut impl Rng,
     ) -> Next {
+        // A last attempt may end before it is sent. That shows no overload, and must not hide the earlier reason.
+        let had_time = self.deadline().saturating_sub(self.attempt_start) >= self.timeout / 10;
+        if !had_time && now >= self.deadline() && matches!(error, CallError::QueueFull { .. }) {
+            return Next::GiveUp;
+        }
         self.see(endpoint, &error);
         if self.was_too_short(endpoint, &error, now) {
             *self.slow.entry(endpoint.to_owned()).or_default() += 1;

@@ -229,3 +229,18 @@ fn an_attempt_that_a_forwarding_node_has_given_up_is_followed_by_a_longer_one() 
     assert_eq!(next_timeout(1875), ms(4000));
     assert_eq!(next_timeout(100), ms(2000), "the leader has changed");
 }
+
+/// Symptom: "the cluster is overloaded" hid the real reason, because the last attempt had no time to be sent.
+#[test]
+fn a_last_attempt_without_time_does_not_report_overload() {
+    for (begin, is_overloaded) in [(ms(8000), true), (ms(9990), false)] {
+        let (mut retry, mut rng, endpoint) = (retry(&query()), rng(1, "test"), "a:1".to_owned());
+        retry.failed("a:1", not_leader(), false, begin, &mut rng);
+        let next = retry.failed("a:1", CallError::QueueFull { endpoint }, false, ms(10_000), &mut rng);
+        assert_eq!(next, Next::GiveUp);
+        assert_eq!(
+            matches!(retry.into_error("a:1"), ClientError::Overloaded { .. }),
+            is_overloaded
+        );
+    }
+}
