@@ -19,6 +19,8 @@ mod guards;
 mod proxy;
 #[path = "client/replaced.rs"]
 mod replaced;
+#[path = "client/restored.rs"]
+mod restored;
 #[path = "client/sharing.rs"]
 mod sharing;
 #[path = "client/sweep.rs"]

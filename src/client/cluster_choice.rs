@@ -26,7 +26,7 @@ pub enum Reasons {
 
 impl Default for Reasons {
     fn default() -> Self {
-        Self::Other(String::new())
+        Self::Other("no reply within the timeout".to_owned())
     }
 }
 

@@ -86,8 +86,15 @@ impl Router {
     /// All endpoints; first the members that replied last time, and last those that are not members any more.
     pub fn endpoints(&self) -> Vec<Endpoint> {
         let mut known: Vec<_> = self.known.iter().collect();
+        known.rotate_left(self.start);
         known.sort_by_key(|known| (known.replaced, known.suspect));
         known.into_iter().map(|known| known.endpoint.clone()).collect()
+    }
+
+    /// While their leader is not known, requests begin at the first endpoint that has replied.
+    pub fn start_at_first(&mut self, has_replied: impl Fn(&Endpoint) -> bool) {
+        let first = self.known.iter().position(|known| has_replied(&known.endpoint));
+        self.start = first.unwrap_or(self.start);
     }
 
     /// Where to send `request`: to the leader if it is known, else to the endpoint after `tried`.

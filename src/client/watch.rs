@@ -167,7 +167,7 @@ impl Client {
     /// # Errors
     /// [`ClientError`] if a partition does not reply within the timeout.
     pub async fn watch(&self, target: impl Into<WatchTarget>) -> Result<Watch, ClientError> {
-        self.watch_partitions(target.into(), self.partitions().await?).await
+        self.watch_cluster(target.into(), None).await
     }
 
     /// Continues a watch at its [`Watch::position`], for example after a restart of the program. The nodes keep only
@@ -199,6 +199,19 @@ impl Client {
             last: None,
             has_news: true,
         })
+    }
+
+    /// Starts a watch in the cluster `oldest` or in one of its successors.
+    async fn watch_cluster(&self, target: WatchTarget, mut oldest: Option<ClusterId>) -> Result<Watch, ClientError> {
+        loop {
+            let (cluster, partitions) = self.cluster_and_partitions(oldest).await?;
+            let watch = self.watch_partitions(target.clone(), partitions).await?;
+            // After a restore, an old node may have named its number of partitions, while the new cluster replies.
+            match watch.after.values().flatten().find(|after| after.cluster != cluster) {
+                Some(after) => oldest = Some(after.cluster),
+                None => return Ok(watch),
+            }
+        }
     }
 
     pub(super) async fn watch_partitions(&self, target: WatchTarget, partitions: u32) -> Result<Watch, ClientError> {
@@ -268,9 +281,11 @@ impl Watch {
         }
     }
 
-    fn prepare_successor(&mut self) {
+    fn prepare_successor(&mut self, cluster: ClusterId) {
         let (client, target) = (self.client.clone(), self.target.clone());
-        self.successor = Some(Box::pin(async move { client.watch(target).await }));
+        self.successor = Some(Box::pin(
+            async move { client.watch_cluster(target, Some(cluster)).await },
+        ));
     }
 
     /// The position after the last event that [`Watch::next`] has returned.
@@ -294,6 +309,19 @@ impl Watch {
         let reply = self.requests.next().await;
         let (partition, answer) = reply.expect("each partition has a request");
         let before = self.after[&partition];
+        let cluster = match answer.as_ref().map(|answer| &answer.outcome) {
+            Ok(Outcome::Compacted { next }) => Some(next.cluster),
+            // Nodes of earlier versions say this if a restore has removed the partition.
+            Err(ClientError::NoLeader { .. }) => self.client.request_cluster_id().known(),
+            _ => None,
+        };
+        if let Some((before, cluster)) = before.zip(cluster)
+            && before.cluster != cluster
+        {
+            self.prepare_successor(cluster);
+            self.ask(partition, Duration::ZERO);
+            return Ok(());
+        }
         let result = answer.and_then(|answer| match answer.outcome {
             Outcome::Watched { mut events, next } => {
                 // Nodes select only by prefix.
@@ -304,10 +332,6 @@ impl Watch {
                 (self.events, self.last) = (events.into(), partition);
                 self.after.insert(partition, Some(next));
                 self.delivered = before.unwrap_or(next).revision;
-                Ok(())
-            }
-            Outcome::Compacted { next } if before.is_some_and(|before| before.cluster != next.cluster) => {
-                self.prepare_successor();
                 Ok(())
             }
             Outcome::Compacted { next } => {

@@ -88,6 +88,9 @@ fn a_client_that_was_used_for_a_moment_knows_only_what_it_was_given() {
 #[test]
 fn a_node_that_hangs_costs_one_attempt_and_not_the_operation() {
     let (mut executor, cluster, client) = setup();
+    // A new client would avoid the node that hangs.
+    let first = client.clone();
+    executor.block_on(async move { first.cluster().await }).unwrap();
     cluster.lock().health[0] = Health::Hung;
     cluster.lock().leaders = vec![Some(1)];
     let outcome = executor.block_on(async move { client.request(try_lock("a", "me", 60_000)).await });
@@ -314,4 +317,18 @@ fn a_list_keeps_its_timeout_while_nodes_hang() {
             assert!(world.now() - start <= time_max, "{last:?}: {:?}", world.now() - start);
         });
     }
+}
+
+/// Symptom: the first request waited for a node that hangs, although the client had just seen which nodes reply.
+#[test]
+fn a_new_client_begins_at_a_node_that_has_replied() {
+    let (mut executor, cluster, client) = setup();
+    cluster.lock().health[0] = Health::Hung;
+    cluster.lock().leaders = vec![Some(1)];
+    executor.block_on(async move {
+        drop(client.list("").await.unwrap());
+        client.request(get("a")).await.unwrap();
+    });
+    assert_eq!(asked(&cluster), [address(1)]);
+    assert!(executor.world.now() < ms(100));
 }

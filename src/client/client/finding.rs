@@ -12,6 +12,7 @@ use crate::client::ClientError;
 use crate::client::cluster_choice::{ClusterChoice, Reasons, without_leader};
 use crate::client::retry::{Backoff, count_answers};
 use crate::clock::BoxFuture;
+use crate::status::NodeStatus;
 use crate::types::ClusterId;
 
 /// The pauses between attempts to find out the cluster of the endpoints.
@@ -34,6 +35,7 @@ impl Client {
     pub(super) async fn find_cluster(&self, timeout: Duration) -> Result<(), ClientError> {
         let found = self.core.cluster.get_or_try_init(async || {
             let cluster = self.repeat(|| self.request_cluster(timeout)).await?;
+            *lock(&self.core.reasons) = Reasons::default();
             Ok(AtomicU64::new(cluster.0))
         });
         self.within(timeout, found).await.map(|_| ())
@@ -41,11 +43,19 @@ impl Client {
 
     /// The number of partitions of the cluster. Tries again until the timeout is over.
     pub(in crate::client) async fn partitions(&self) -> Result<u32, ClientError> {
+        Ok(self.cluster_and_partitions(None).await?.1)
+    }
+
+    /// The same with the id of the cluster. Only nodes of the cluster `oldest` and of its successors count.
+    pub(in crate::client) async fn cluster_and_partitions(
+        &self,
+        oldest: Option<ClusterId>,
+    ) -> Result<(ClusterId, u32), ClientError> {
         let found = async {
             if self.must_find_cluster() {
                 self.find_cluster(self.timeout).await?;
             }
-            self.repeat(|| self.request_partitions()).await
+            self.repeat(|| self.request_partitions(oldest)).await
         };
         self.within(self.timeout, found).await
     }
@@ -83,11 +93,15 @@ impl Client {
 
     /// Asks one endpoint after the other for the number of partitions; not all at once, because a status may be large.
     /// `None` if they must be asked again.
-    async fn request_partitions(&self) -> Result<Option<u32>, ClientError> {
+    async fn request_partitions(&self, oldest: Option<ClusterId>) -> Result<Option<(ClusterId, u32)>, ClientError> {
         let core = &*self.core;
         let endpoints = lock(&core.router).endpoints();
         let (mut unasked, mut calls, mut refusals) = (endpoints.iter(), FuturesUnordered::new(), Vec::new());
         let next_after = NEXT_ENDPOINT_AFTER.min(self.timeout / 4);
+        let is_current = |status: &NodeStatus| {
+            core.is_of_cluster(status)
+                && oldest.is_none_or(|oldest| status.cluster_id == oldest || status.predecessors.contains(&oldest))
+        };
         loop {
             if let Some(endpoint) = unasked.next() {
                 calls.push(core.env.caller.status(endpoint.as_str(), status_timeout(self.timeout)));
@@ -98,8 +112,9 @@ impl Client {
                 () = core.env.clock.sleep(next_after) => continue,
             };
             let reason = match answer {
-                Some(Ok(status)) if core.is_of_cluster(&status) && !status.partitions.is_empty() => {
-                    return Ok(Some(u32::try_from(status.partitions.len()).unwrap_or(u32::MAX)));
+                Some(Ok(status)) if is_current(&status) && !status.partitions.is_empty() => {
+                    let partitions = u32::try_from(status.partitions.len()).unwrap_or(u32::MAX);
+                    return Ok(Some((status.cluster_id, partitions)));
                 }
                 Some(Ok(_)) => "no node knows the cluster".to_owned(),
                 Some(Err(error)) => {
@@ -144,6 +159,7 @@ impl Client {
                     choice.add(endpoint.as_str(), &status);
                     leaderless = leaderless.or_else(|| without_leader(&status));
                     answers_by.push((endpoint, None));
+                    lock(&core.router).start_at_first(|known| answers_by.contains(&(known.clone(), None)));
                 }
                 Some((endpoint, Err(error))) => {
                     refusals.extend(error.unauthenticated().cloned());

@@ -1,0 +1,120 @@
+//! Watches after a restore with another number of partitions, while an old node without a quorum still runs.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use kapu::admin::AdminCaller;
+use kapu::client::{CallOptions, Caller, ClientError, Watch, WatchTarget};
+use kapu::clock::BoxFuture;
+use kapu::error::{CallError, NotLeader};
+use kapu::lock::{Bookmark, Outcome};
+use kapu::status::{NodeStatus, PartitionStatus};
+use kapu::types::{ClusterId, Revision};
+
+use super::*;
+
+const OLD: ClusterId = ClusterId(1);
+const NEW: ClusterId = ClusterId(2);
+const OLD_PARTITIONS: u32 = 2;
+
+/// Two nodes without locks. Only the second one leads, and only that one is restored.
+struct Nodes {
+    is_restored: AtomicBool,
+    new_partitions: u32,
+}
+
+impl Nodes {
+    /// The cluster of a node, and its number of partitions.
+    fn cluster_at(&self, endpoint: &str) -> (ClusterId, u32) {
+        match endpoint == "second:1" && self.is_restored.load(Relaxed) {
+            true => (NEW, self.new_partitions),
+            false => (OLD, OLD_PARTITIONS),
+        }
+    }
+}
+
+impl AdminCaller for Nodes {
+    fn status(&self, endpoint: &str, _: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
+        let (cluster_id, partitions) = self.cluster_at(endpoint);
+        Box::pin(std::future::ready(Ok(NodeStatus {
+            cluster_id,
+            predecessors: (cluster_id == NEW).then_some(OLD).into_iter().collect(),
+            partitions: vec![PartitionStatus::default(); partitions as usize],
+            ..NodeStatus::default()
+        })))
+    }
+}
+
+impl Caller for Nodes {
+    fn call(
+        &self,
+        endpoint: &str,
+        _: CallOptions,
+        request: Request,
+        _: Duration,
+    ) -> BoxFuture<'static, Result<Outcome, CallError>> {
+        let Request::Watch(watch) = request else {
+            unreachable!("these tests only watch")
+        };
+        let ((cluster, partitions), revision) = (self.cluster_at(endpoint), Revision::default());
+        let (next, events) = (Bookmark { cluster, revision }, Vec::new());
+        // For a partition that is gone, this is the reply of earlier versions.
+        let leads = endpoint == "second:1" && watch.partition.0 < partitions;
+        let refusal = NotLeader::without_leader(watch.partition, partitions);
+        Box::pin(async move {
+            match watch.after {
+                _ if !leads => Err(CallError::Request(refusal.into())),
+                None => Ok(Outcome::Watched { events, next }),
+                Some(after) if after == next => std::future::pending().await,
+                Some(_) => Ok(Outcome::Compacted { next }),
+            }
+        })
+    }
+}
+
+/// A client and its watch from before the restore.
+fn restore(new_partitions: u32, target: WatchTarget) -> (Executor, Client, Watch) {
+    let (mut executor, is_restored) = (Executor::new(), AtomicBool::new(false));
+    let nodes = Arc::new(Nodes {
+        is_restored,
+        new_partitions,
+    });
+    let env = ClientEnv {
+        caller: nodes.clone(),
+        clock: Arc::new(executor.world.clone()),
+        spawn: Arc::new(executor.world.clone()),
+        seed: 1,
+    };
+    let client = Client::new(env, ["first:1", "second:1"]).unwrap();
+    let watcher = client.clone();
+    let watch = executor.block_on(async move { watcher.watch(target).await }).unwrap();
+    nodes.is_restored.store(true, Relaxed);
+    (executor, client, watch)
+}
+
+/// Symptom: the watch took the number of partitions from the old node, and silently missed the events of the others.
+#[test]
+fn a_running_watch_continues_with_all_new_partitions() {
+    let (mut executor, _, mut watch) = restore(3, "".into());
+    executor.block_on(async move {
+        assert_eq!(watch.next().await, Err(ClientError::Compacted));
+        assert_eq!(watch.position().to_string(), format!("{NEW}/0:0.0.0,1:0.0.0,2:0.0.0"));
+    });
+}
+
+#[test]
+fn a_new_watch_of_a_running_client_has_all_new_partitions() {
+    let (mut executor, client, _) = restore(3, "".into());
+    let watch = executor.block_on(async move { client.watch("").await }).unwrap();
+    assert_eq!(watch.position().to_string(), format!("{NEW}/0:0.0.0,1:0.0.0,2:0.0.0"));
+}
+
+#[test]
+fn a_watch_leaves_a_partition_that_is_gone_also_if_no_node_says_so() {
+    let mut names = (0..).map(|number| Resource::new(&format!("lock-{number}")).unwrap());
+    let name = names.find(|name| name.partition(OLD_PARTITIONS).0 == 1).unwrap();
+    let (mut executor, _, mut watch) = restore(1, WatchTarget::Lock(name));
+    executor.block_on(async move {
+        assert_eq!(watch.next().await, Err(ClientError::Compacted));
+        assert_eq!(watch.position().to_string(), format!("{NEW}/0:0.0.0"));
+    });
+}
