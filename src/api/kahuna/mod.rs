@@ -48,18 +48,12 @@ struct Call<'a> {
 /// The response to `GetLock` has the fields of all others.
 type Reply = pb::GetLockResponse;
 
-/// A reason may repeat a value of the request, so it is cut to this length.
-const REASON_CHARS_MAX: usize = 300;
-
 /// A call without an outcome: the type of its response, and the reason, for which the protocol has no field.
 struct Failure(ResponseType, String);
 
 impl Failure {
     fn invalid(reason: impl ToString) -> Self {
-        Self(
-            ResponseType::InvalidInput,
-            reason.to_string().chars().take(REASON_CHARS_MAX).collect(),
-        )
+        Self(ResponseType::InvalidInput, reason.to_string())
     }
 
     fn durability(value: impl Display) -> Self {

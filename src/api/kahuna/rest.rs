@@ -12,6 +12,9 @@ use super::{Call, Failure, Operation, Reply, reply};
 use crate::api::Entrance;
 use crate::api::rest::{Json, Problem, parse, read, read_headers};
 
+/// A reason may repeat a value of the request. Only this many of its characters are sent.
+const REASON_CHARS_MAX: usize = 300;
+
 /// The body of a call.
 struct Body(Map<String, Value>);
 
@@ -71,10 +74,20 @@ fn route(operation: Operation) -> MethodRouter {
     post(move |Extension(entrance), body| answer(entrance, operation, body))
 }
 
+/// Removes the middle of a long reason, because its end says what to do.
+fn shorten(reason: String) -> String {
+    let (chars, half) = (reason.chars().count(), REASON_CHARS_MAX / 2);
+    if chars <= REASON_CHARS_MAX {
+        return reason;
+    }
+    let (start, end) = (reason.chars().take(half), reason.chars().skip(chars - half));
+    start.chain("...".chars()).chain(end).collect()
+}
+
 async fn answer(entrance: Entrance, operation: Operation, body: Body) -> Json<Value> {
     let (reply, reason) = match execute(&entrance, operation, &body).await {
         Ok(reply) => (reply, None),
-        Err(Failure(kind, reason)) => (reply(kind), Some(reason)),
+        Err(Failure(kind, reason)) => (reply(kind), Some(shorten(reason))),
     };
     let mut json =
         json!({ "servedFrom": reply.served_from(), "type": reply.r#type, "fencingToken": reply.fencing_token });
