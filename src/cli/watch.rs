@@ -46,6 +46,13 @@ struct Line {
     position: String,
 }
 
+/// Tells a script that some events are missing.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "compacted")]
+struct Gap {
+    position: String,
+}
+
 /// Prints events until the reader of stdout has gone.
 ///
 /// # Errors
@@ -83,8 +90,14 @@ pub async fn run(args: WatchArgs, client: &Client, output: Output) -> Result<Exi
             Err(ClientError::Compacted) if watch.has_begun() => {
                 note(
                     "some events may be missing here: this watch was interrupted for ten minutes, a node was restarted or restored a short time ago, or there were \
-                     too many",
+                     too many. `kapu list` shows the current state",
                 );
+                let gap = Gap {
+                    position: watch.position().to_string(),
+                };
+                if !output.print(&gap)? {
+                    return Ok(Exit::Yes);
+                }
                 continue;
             }
             // Others may have taken its place between two requests.
@@ -151,5 +164,12 @@ impl Report for Line {
         let info = Some(&self.info).filter(|info| !info.is_empty());
         add_field(&mut line, "info", info.map(|info| printable(info)));
         line + "\n"
+    }
+}
+
+impl Report for Gap {
+    /// Users read the note on stderr.
+    fn text(&self) -> String {
+        String::new()
     }
 }

@@ -1,10 +1,12 @@
 """The mistakes of an operator with backups. tests/cluster/backup.rs has the normal case."""
 
 import json
+import os
 import re
 import shutil
+import subprocess
 
-from nodes import LONG_MS, TIMEOUT, Cluster, Node, free_address, kapu, poll
+from nodes import LONG_MS, TIMEOUT, Cluster, Node, environment, free_address, kapu, poll
 
 
 def back_up_and_lose_the_disk(cluster):
@@ -28,6 +30,22 @@ def test_an_empty_cluster_neither_replaces_the_backup_nor_runs_beside_the_restor
         assert json.loads(kapu("restore", file, "--check", "--output=json"))["holds"] == 1
         assert "with the same name" in kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "new", code=1)
         assert "WARNING" in kapu("restore", file, "--pause=1s", "--data-dir", tmp_path / "new", "--rehearsal")
+
+
+def test_the_command_watch_tells_a_script_of_the_gap(tmp_path, threads):
+    """Symptom: only stderr said that events were missing."""
+    with Cluster(tmp_path, []) as cluster:
+        command = [os.environ["KAPU_BINARY"], "watch", "b", "--output=json", "--endpoints", cluster.nodes[0].address]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment()) as watcher:
+            try:
+                assert b"watching" in threads.submit(watcher.stderr.readline).result(TIMEOUT)
+                node, file = back_up_and_lose_the_disk(cluster)
+                kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "1")
+                cluster.heal()
+                gap = json.loads(threads.submit(watcher.stdout.readline).result(TIMEOUT))
+            finally:
+                watcher.kill()
+        assert gap["event"] == "compacted" and gap["position"].startswith(node.status()["cluster_id"])
 
 
 def test_a_second_restored_node_ends_and_the_first_shows_its_pause(tmp_path):
