@@ -1,6 +1,6 @@
-//! Watches after a restore with another number of partitions, while an old node without a quorum still runs.
+//! Lists and watches after a restore with another number of partitions, while an old node without a quorum still runs.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
 use kapu::admin::AdminCaller;
 use kapu::client::{CallOptions, Caller, ClientError, Watch, WatchTarget};
@@ -8,7 +8,7 @@ use kapu::clock::BoxFuture;
 use kapu::error::{CallError, NotLeader};
 use kapu::lock::{Bookmark, Outcome};
 use kapu::status::{NodeStatus, PartitionStatus};
-use kapu::types::{ClusterId, Revision};
+use kapu::types::{ClusterId, NodeId, Revision};
 
 use super::*;
 
@@ -17,9 +17,14 @@ const NEW: ClusterId = ClusterId(2);
 const OLD_PARTITIONS: u32 = 2;
 
 /// Two nodes without locks. Only the second one leads, and only that one is restored.
+#[derive(Default)]
 struct Nodes {
     is_restored: AtomicBool,
     new_partitions: u32,
+    /// Whether the old node knows that its leaders are gone.
+    has_noticed: AtomicBool,
+    /// The number of partitions that were listed.
+    listed: AtomicU32,
 }
 
 impl Nodes {
@@ -35,10 +40,14 @@ impl Nodes {
 impl AdminCaller for Nodes {
     fn status(&self, endpoint: &str, _: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
         let (cluster_id, partitions) = self.cluster_at(endpoint);
+        let partition = PartitionStatus {
+            leader: (cluster_id == NEW || !self.has_noticed.load(Relaxed)).then_some(NodeId(2)),
+            ..PartitionStatus::default()
+        };
         Box::pin(std::future::ready(Ok(NodeStatus {
             cluster_id,
             predecessors: (cluster_id == NEW).then_some(OLD).into_iter().collect(),
-            partitions: vec![PartitionStatus::default(); partitions as usize],
+            partitions: vec![partition; partitions as usize],
             ..NodeStatus::default()
         })))
     }
@@ -53,7 +62,8 @@ impl Caller for Nodes {
         _: Duration,
     ) -> BoxFuture<'static, Result<Outcome, CallError>> {
         let Request::Watch(watch) = request else {
-            unreachable!("these tests only watch")
+            self.listed.fetch_add(1, Relaxed);
+            return Box::pin(async { Ok(Outcome::Listed(Vec::new())) });
         };
         let ((cluster, partitions), revision) = (self.cluster_at(endpoint), Revision::default());
         let (next, events) = (Bookmark { cluster, revision }, Vec::new());
@@ -72,11 +82,11 @@ impl Caller for Nodes {
 }
 
 /// A client and its watch from before the restore.
-fn restore(new_partitions: u32, target: WatchTarget) -> (Executor, Client, Watch) {
-    let (mut executor, is_restored) = (Executor::new(), AtomicBool::new(false));
+fn restore(new_partitions: u32, target: WatchTarget) -> (Executor, Arc<Nodes>, Client, Watch) {
+    let mut executor = Executor::new();
     let nodes = Arc::new(Nodes {
-        is_restored,
         new_partitions,
+        ..Nodes::default()
     });
     let env = ClientEnv {
         caller: nodes.clone(),
@@ -88,13 +98,13 @@ fn restore(new_partitions: u32, target: WatchTarget) -> (Executor, Client, Watch
     let watcher = client.clone();
     let watch = executor.block_on(async move { watcher.watch(target).await }).unwrap();
     nodes.is_restored.store(true, Relaxed);
-    (executor, client, watch)
+    (executor, nodes, client, watch)
 }
 
 /// Symptom: the watch took the number of partitions from the old node, and silently missed the events of the others.
 #[test]
 fn a_running_watch_continues_with_all_new_partitions() {
-    let (mut executor, _, mut watch) = restore(3, "".into());
+    let (mut executor, _, _, mut watch) = restore(3, "".into());
     executor.block_on(async move {
         assert_eq!(watch.next().await, Err(ClientError::Compacted));
         assert_eq!(watch.position().to_string(), format!("{NEW}/0:0.0.0,1:0.0.0,2:0.0.0"));
@@ -103,7 +113,7 @@ fn a_running_watch_continues_with_all_new_partitions() {
 
 #[test]
 fn a_new_watch_of_a_running_client_has_all_new_partitions() {
-    let (mut executor, client, _) = restore(3, "".into());
+    let (mut executor, _, client, _) = restore(3, "".into());
     let watch = executor.block_on(async move { client.watch("").await }).unwrap();
     assert_eq!(watch.position().to_string(), format!("{NEW}/0:0.0.0,1:0.0.0,2:0.0.0"));
 }
@@ -112,9 +122,19 @@ fn a_new_watch_of_a_running_client_has_all_new_partitions() {
 fn a_watch_leaves_a_partition_that_is_gone_also_if_no_node_says_so() {
     let mut names = (0..).map(|number| Resource::new(&format!("lock-{number}")).unwrap());
     let name = names.find(|name| name.partition(OLD_PARTITIONS).0 == 1).unwrap();
-    let (mut executor, _, mut watch) = restore(1, WatchTarget::Lock(name));
+    let (mut executor, _, _, mut watch) = restore(1, WatchTarget::Lock(name));
     executor.block_on(async move {
         assert_eq!(watch.next().await, Err(ClientError::Compacted));
         assert_eq!(watch.position().to_string(), format!("{NEW}/0:0.0.0"));
     });
+}
+
+#[test]
+fn a_list_of_a_running_client_has_all_new_partitions() {
+    let (mut executor, nodes, client, _) = restore(3, "".into());
+    nodes.has_noticed.store(true, Relaxed);
+    executor
+        .block_on(async move { client.list("").await?.next().await })
+        .unwrap();
+    assert_eq!(nodes.listed.load(Relaxed), 3);
 }

@@ -20,7 +20,7 @@ const FIND_PAUSE_MIN: Duration = Duration::from_millis(10);
 const FIND_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// Once more than half of the endpoints have named the same cluster, the client waits this much longer for the others.
 const FIND_GRACE: Duration = Duration::from_millis(50);
-/// If an endpoint has not named the partitions after this time, the client also asks the next one.
+/// If an endpoint has not named the partitions after this time, or a quarter of the timeout, the next one is asked too.
 const NEXT_ENDPOINT_AFTER: Duration = Duration::from_millis(200);
 
 impl Client {
@@ -46,7 +46,7 @@ impl Client {
         Ok(self.cluster_and_partitions(None).await?.1)
     }
 
-    /// The same with the id of the cluster. Only nodes of the cluster `oldest` and of its successors count.
+    /// The id of the cluster and its number of partitions, from a node of the cluster `oldest` or of a successor.
     pub(in crate::client) async fn cluster_and_partitions(
         &self,
         oldest: Option<ClusterId>,
@@ -102,6 +102,7 @@ impl Client {
             core.is_of_cluster(status)
                 && oldest.is_none_or(|oldest| status.cluster_id == oldest || status.predecessors.contains(&oldest))
         };
+        let mut found = None;
         loop {
             if let Some(endpoint) = unasked.next() {
                 calls.push(core.env.caller.status(endpoint.as_str(), status_timeout(self.timeout)));
@@ -114,9 +115,17 @@ impl Client {
             let reason = match answer {
                 Some(Ok(status)) if is_current(&status) && !status.partitions.is_empty() => {
                     let partitions = u32::try_from(status.partitions.len()).unwrap_or(u32::MAX);
-                    return Ok(Some((status.cluster_id, partitions)));
+                    found = Some((status.cluster_id, partitions));
+                    if status.partitions.iter().any(|partition| partition.leader.is_some()) {
+                        break;
+                    }
+                    // This may be an old node after a restore with other partitions, so ask the others too.
+                    format!("node {} knows no leader", status.node_id)
                 }
-                Some(Ok(_)) => "no node knows the cluster".to_owned(),
+                Some(Ok(status)) => format!(
+                    "the node at {} belongs to another cluster, or to none",
+                    status.client_address
+                ),
                 Some(Err(error)) => {
                     refusals.extend(error.unauthenticated().cloned());
                     error.reason()
@@ -125,8 +134,10 @@ impl Client {
             };
             *lock(&core.reasons) = Reasons::Other(reason);
         }
-        let denied = refusals.into_iter().nth(endpoints.len() / 2);
-        denied.map_or(Ok(None), |denied| Err(denied.into()))
+        match (found, refusals.into_iter().nth(endpoints.len() / 2)) {
+            (None, Some(denied)) => Err(denied.into()),
+            _ => Ok(found),
+        }
     }
 
     /// Requests the status of all endpoints in parallel, with a timeout of half of `timeout`. `None` if the endpoints
