@@ -69,7 +69,7 @@ pub enum ClientError {
     /// locks can be read with a list.
     #[error(
         "some events are missing: the nodes keep only the latest ones, and none from ten minutes after the last watcher on; or a node was restarted a short \
-         time ago, or the position comes from another cluster or from a watch of other locks"
+         time ago, or the position comes from another cluster, from before a restore, or from a watch of other locks"
     )]
     Compacted,
     /// Indefinite: the result of an attempt is not known.

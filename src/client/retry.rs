@@ -151,9 +151,8 @@ impl Retry {
         now: Duration,
         rng: &mut impl Rng,
     ) -> Next {
-        // A last attempt may end before it is sent. That shows no overload, and must not hide the earlier reason.
-        let had_time = self.deadline().saturating_sub(self.attempt_start) >= self.timeout / 10;
-        if !had_time && now >= self.deadline() && matches!(error, CallError::QueueFull { .. }) {
+        // Such an attempt shows no overload, and must not hide the earlier reason.
+        if self.had_no_time_to_send(&error, now) {
             return Next::GiveUp;
         }
         self.see(endpoint, &error);
@@ -184,6 +183,12 @@ impl Retry {
             false if self.followed => Next::Follow,
             false => Next::Pause(pause),
         }
+    }
+
+    /// Whether the attempt began in the last tenth of the timeout, and was not sent before its end.
+    fn had_no_time_to_send(&self, error: &CallError, now: Duration) -> bool {
+        let began_late = self.deadline().saturating_sub(self.attempt_start) < self.timeout / 10;
+        began_late && now >= self.deadline() && matches!(error, CallError::QueueFull { .. })
     }
 
     /// Whether the attempt that has failed at `now` needed more time.

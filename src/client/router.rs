@@ -83,7 +83,8 @@ impl Router {
         }
     }
 
-    /// All endpoints; first the members that replied last time, and last those that are not members any more.
+    /// All endpoints, from the one at which requests begin. But those that did not reply last time come later, and
+    /// those that are not members any more come last.
     pub fn endpoints(&self) -> Vec<Endpoint> {
         let mut known: Vec<_> = self.known.iter().collect();
         known.rotate_left(self.start);
@@ -91,7 +92,7 @@ impl Router {
         known.into_iter().map(|known| known.endpoint.clone()).collect()
     }
 
-    /// While their leader is not known, requests begin at the first endpoint that has replied.
+    /// Requests without a known leader begin at the earliest endpoint in the list that has replied.
     pub fn start_at_first(&mut self, has_replied: impl Fn(&Endpoint) -> bool) {
         let first = self.known.iter().position(|known| has_replied(&known.endpoint));
         self.start = first.unwrap_or(self.start);

@@ -138,7 +138,7 @@ pub struct Watch {
     delivered: Revision,
     /// Starts the watch that replaces this one after a recovery or a restore. The new cluster has other revisions, and
     /// may have another number of partitions. It is kept here, because the program may cancel [`Watch::next`].
-    successor: Option<BoxFuture<'static, Result<Self, ClientError>>>,
+    restart: Option<BoxFuture<'static, Result<Self, ClientError>>>,
 }
 
 impl fmt::Debug for Watch {
@@ -240,7 +240,7 @@ impl Watch {
             events: VecDeque::new(),
             last: PartitionId::default(),
             delivered: Revision::default(),
-            successor: None,
+            restart: None,
         };
         watch
             .after
@@ -267,11 +267,12 @@ impl Watch {
                 self.delivered = seen.revision;
                 return Ok(seen.event);
             }
-            if let Some(successor) = &mut self.successor {
-                let (started, had_begun) = (successor.await, self.has_begun());
-                // After an error, the next reply of a partition starts another one.
-                self.successor = None;
+            if let Some(restart) = &mut self.restart {
+                let (started, had_begun) = (restart.await, self.has_begun());
+                // If it has failed, the old requests remain, and their next reply causes another restart.
+                self.restart = None;
                 *self = started?;
+                // With `has_begun`, callers tell a position that was of no use from a later gap.
                 if !had_begun {
                     self.unanswered = self.after.keys().copied().collect();
                 }
@@ -281,9 +282,9 @@ impl Watch {
         }
     }
 
-    fn prepare_successor(&mut self, cluster: ClusterId) {
+    fn prepare_restart(&mut self, cluster: ClusterId) {
         let (client, target) = (self.client.clone(), self.target.clone());
-        self.successor = Some(Box::pin(
+        self.restart = Some(Box::pin(
             async move { client.watch_cluster(target, Some(cluster)).await },
         ));
     }
@@ -318,7 +319,7 @@ impl Watch {
         if let Some((before, cluster)) = before.zip(cluster)
             && before.cluster != cluster
         {
-            self.prepare_successor(cluster);
+            self.prepare_restart(cluster);
             self.ask(partition, Duration::ZERO);
             return Ok(());
         }

@@ -105,7 +105,7 @@ impl LockHandle {
         }
     }
 
-    /// The answer to a request for a partition that this node does not have.
+    /// The answer to a request for a partition that the cluster does not have.
     pub(super) fn answer_for_missing(
         &self,
         partition: PartitionId,
