@@ -6,6 +6,7 @@ use std::time::Duration;
 use kapu::types::NodeId;
 use rustix::process::Signal;
 use serde_json::Value;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::harness::{Cluster, PARTITIONS, free_address};
 use crate::ledger::HELD;
@@ -249,28 +250,30 @@ async fn a_signal_reaches_the_command_and_the_lock_is_released() {
 }
 
 /// A mask of signals in the status of a process.
-pub fn signals(process: &str, field: &str) -> u64 {
+fn signals(process: &str, field: &str) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("the process runs");
     let mask = status.lines().find_map(|line| line.strip_prefix(field));
     u64::from_str_radix(mask.expect("a mask of signals").trim(), 16).expect("a mask")
 }
 
+/// Makes new processes react to SIGHUP, even if the tests were started with `nohup`: a child inherits an ignored
+/// signal, but not a handler.
+pub fn allow_hangups() {
+    if signals("self", "SigIgn:") & 1 != 0 {
+        // The handler stays until the process ends.
+        drop(signal(SignalKind::hangup()).expect("SIGHUP can be handled"));
+    }
+}
+
 /// Symptom: after the terminal was closed, the lock stayed held for the whole ttl.
 #[tokio::test]
 async fn a_closed_terminal_releases_the_lock() {
+    allow_hangups();
     let cluster = Cluster::start(1).await;
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (mut lock, command) = start_holding(&cluster, directory.path(), &[], "true").await;
     lock.signal(Signal::HUP);
-    let code = match signals("self", "SigIgn:") & 1 {
-        0 => 129,
-        // These tests were started with `nohup`, so `kapu` goes on until another signal comes.
-        _ => {
-            lock.signal(Signal::TERM);
-            143
-        }
-    };
-    assert_eq!(lock.exit().await.code(), Some(code));
+    assert_eq!(lock.exit().await.code(), Some(129));
     assert!(!is_alive(command));
     assert_eq!(holder(&cluster.client().await, &name("a")).await, None);
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use rustix::process::Signal;
 
-use crate::commands::signals;
+use crate::commands::allow_hangups;
 use crate::harness::Cluster;
 use crate::process::{Process, until};
 
@@ -33,14 +33,12 @@ async fn a_leader_that_loses_begins_again_unless_it_was_asked_to_stop() {
         echo $KAPU_FENCING_TOKEN >> starts; while :; do sleep 0.05; done";
     let line = ["elect", "a", "--ttl", "1h", "--grace", "1m", "--", "sh", "-c", script];
     let stderr = std::fs::File::create(&log).expect("a file in a temporary directory");
+    allow_hangups();
     let mut leader = Process::start(cluster.at(&line).current_dir(&directory).stderr(stderr));
 
     let token = started(&starts, 1).await;
-    // With `nohup`, `kapu` ignores the signal.
-    if signals("self", "SigIgn:") & 1 == 0 {
-        leader.signal(Signal::HUP);
-        until("the command gets SIGHUP", async || reloaded.exists().then_some(())).await;
-    }
+    leader.signal(Signal::HUP);
+    until("the command gets SIGHUP", async || reloaded.exists().then_some(())).await;
     cluster.run_kapu(&["force-release", "a", "--token", &token]).await;
     let token = started(&starts, 2).await;
 

@@ -10,8 +10,9 @@ use std::process::{ChildStdin, Command, Stdio};
 use kapu::types::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::commands::allow_hangups;
 use crate::harness::Cluster;
-use crate::process::{Process, is_alive, until};
+use crate::process::{Process, is_alive, run, until};
 
 /// A shell that writes the process ids of itself, a child and a grandchild to a file. All three ignore SIGHUP and
 /// SIGTERM.
@@ -49,10 +50,21 @@ async fn a_command_and_its_grandchildren_end_when_kapu_is_killed() {
     all_end(&pids).await;
 }
 
+#[tokio::test]
+async fn with_nohup_kapu_and_its_command_ignore_a_hangup() {
+    let cluster = Cluster::start(1).await;
+    let lock = cluster.at(&["lock", "a", "--", "sh", "-c", "kill -HUP $PPID $$; exit 3"]);
+    let mut nohup = Command::new("nohup");
+    nohup.arg(lock.get_program()).args(lock.get_args());
+    let output = run(nohup.env("KAPU_ENDPOINTS", cluster.endpoint(NodeId(1)))).await;
+    assert_eq!(output.status.code(), Some(3), "{output:?}");
+}
+
 /// Symptom: after SIGTERM, a shell exited, and the work below its `timeout` ran beside the next holder. The same
 /// happened if `kapu` was killed while it waited for that work.
 #[tokio::test]
 async fn work_in_another_group_ends_after_a_signal_has_ended_its_shell() {
+    allow_hangups();
     let cluster = Cluster::start(1).await;
     let directory = tempfile::tempdir().expect("a temporary directory");
     let work = "sh -c 'trap \"\" TERM; echo $$ >> \"$0\"; exec sleep 600' \"$0\"";
@@ -81,6 +93,7 @@ async fn work_in_another_group_ends_after_a_signal_has_ended_its_shell() {
 /// the work.
 #[tokio::test]
 async fn work_in_another_session_ends_after_a_hangup_has_ended_its_parent() {
+    allow_hangups();
     let cluster = Cluster::start(1).await;
     let directory = tempfile::tempdir().expect("a temporary directory");
     let report = "echo $$ >> \"$0\"; exec sleep 600";
