@@ -98,7 +98,9 @@ pub enum RequestError {
     #[error("the node is overloaded: the request was dropped, because its timeout ended before it was processed")]
     Expired,
     /// Definite: the request is for another cluster than that of this node.
-    #[error("this node belongs to another cluster, {0}")]
+    #[error(
+        "this node belongs to another cluster, {0}; check the endpoints, or restart the client to use that cluster"
+    )]
     OtherCluster(ClusterId),
     /// Definite: the node is stopping.
     #[error("this node is stopping")]
