@@ -390,7 +390,7 @@ fn describe(outcome: &Outcome) -> String {
         } => format!("{}; {holders} hold it, {waiters} wait", describe_holder(holder)),
         Outcome::LockDoesNotExist => "lock does not exist".into(),
         Outcome::InvalidOwner => "invalid owner".into(),
-        Outcome::Listed(items) => {
+        Outcome::Listed { items, .. } => {
             let line = |item: &Listed| format!("{} {}: {}", item.resource, item.number, describe_holder(&item.holder));
             items.iter().map(line).collect::<Vec<_>>().join("\n")
         }

@@ -383,7 +383,10 @@ impl Answer {
             }
             Outcome::LockDoesNotExist => answer(false, "lock_does_not_exist"),
             Outcome::InvalidOwner => answer(false, "invalid_owner"),
-            Outcome::KeptAlive { .. } | Outcome::Listed(_) | Outcome::Watched { .. } | Outcome::Compacted { .. } => {
+            Outcome::KeptAlive { .. }
+            | Outcome::Listed { .. }
+            | Outcome::Watched { .. }
+            | Outcome::Compacted { .. } => {
                 unreachable!("no command sends such a request")
             }
         }

@@ -72,6 +72,9 @@ pub enum ClientError {
          time ago, or the position comes from another cluster, from before a restore, or from a watch of other locks"
     )]
     Compacted,
+    /// Definite: the list cannot continue, because a restore has moved the locks to other partitions.
+    #[error("the cluster was restored with another number of partitions while the list was read; begin a new list")]
+    PartitionsChanged,
     /// Indefinite: the result of an attempt is not known.
     #[error("unknown whether the request took effect: {last}")]
     Unknown {

@@ -82,8 +82,14 @@ pub enum Outcome {
     LockDoesNotExist,
     /// The lock is held by another owner, or by another hold of the same owner, so it was not extended or unlocked.
     InvalidOwner,
-    /// A part of a list; empty after the last item.
-    Listed(Vec<Listed>),
+    /// A part of a list.
+    Listed {
+        /// The items; none after the last one.
+        items: Vec<Listed>,
+        /// The number of partitions of the cluster. A table does not know it, so its node adds it. Earlier versions
+        /// do not.
+        partitions: Option<u32>,
+    },
     /// All events up to `next` that the caller asked for, perhaps none.
     Watched {
         /// The events, in order.

@@ -99,7 +99,9 @@ impl LockHandle {
             Request::Query(query) => {
                 let partition = query.partition(partitions);
                 let query = lock::encode_query(&query);
-                self.0.query_with(partition, query, timeout, translated(reply));
+                self.0.query_with(partition, query, timeout, move |result| {
+                    translated(reply)(result.map(|outcome| with_partitions(outcome, partitions)));
+                });
             }
             Request::Watch(watch) => self.watch(watch, timeout, translated(reply)),
         }
@@ -205,6 +207,14 @@ fn check_limits(command: &Command, config: &NodeConfig) -> Result<(), InvalidInp
 /// Passes an answer on, with its error translated for clients.
 fn translated(reply: OutcomeCallback) -> impl FnOnce(Result<Outcome, PartitionError>) + Send {
     move |result| reply(result.map_err(translate))
+}
+
+/// Adds the number of partitions to a list.
+const fn with_partitions(mut outcome: Outcome, count: u32) -> Outcome {
+    if let Outcome::Listed { partitions, .. } = &mut outcome {
+        *partitions = Some(count);
+    }
+    outcome
 }
 
 /// The events of a partition for clients.

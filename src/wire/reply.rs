@@ -2,8 +2,9 @@
 
 use super::failure::{decode_failure, encode_failure};
 use super::lock::permits_to_part;
-use super::{DecodeError, pb};
+use super::{DecodeError, check_limit, pb};
 use crate::error::RequestError;
+use crate::limits::PARTITIONS_MAX;
 use crate::lock::{Bookmark, Event, EventKind, ForcedRelease, Holder, Listed, Outcome, WatchedEvent};
 use crate::types::{ClusterId, FencingToken, Identity, Index, Info, Owner, Resource, Revision, Term, check_permits};
 use pb::lock_event::Kind;
@@ -117,9 +118,10 @@ pub fn outcome_to_reply(outcome: &Outcome) -> pb::LockReply {
         },
         Outcome::LockDoesNotExist => reply(pb::Outcome::LockDoesNotExist),
         Outcome::InvalidOwner => reply(pb::Outcome::InvalidOwner),
-        Outcome::Listed(items) => pb::LockReply {
+        Outcome::Listed { items, partitions } => pb::LockReply {
             listed: Some(Box::new(pb::Listed {
                 items: items.iter().map(encode_item).collect(),
+                partitions: partitions.unwrap_or(0),
             })),
             ..reply(pb::Outcome::Listed)
         },
@@ -332,10 +334,7 @@ pub fn outcome_from_reply(reply: &pb::LockReply) -> Result<Outcome, DecodeError>
         },
         pb::Outcome::LockDoesNotExist => Outcome::LockDoesNotExist,
         pb::Outcome::InvalidOwner => Outcome::InvalidOwner,
-        pb::Outcome::Listed => {
-            let items = reply.listed.iter().flat_map(|listed| &listed.items);
-            Outcome::Listed(items.map(decode_item).collect::<Result<_, _>>()?)
-        }
+        pb::Outcome::Listed => decode_listed(reply.listed.as_deref().ok_or(DecodeError::Missing("the list"))?)?,
         pb::Outcome::Watched => Outcome::Watched {
             events: watched()?.events.iter().map(decode_event).collect::<Result<_, _>>()?,
             next: required(watched()?.revision)?,
@@ -354,6 +353,15 @@ fn decode_kept_alive(reply: &pb::KeptAlive) -> Outcome {
         wanted: wanted.map(|wanted| (wanted.hold as usize, wanted.waiters)).collect(),
         failed: places(&reply.failed),
     }
+}
+
+fn decode_listed(listed: &pb::Listed) -> Result<Outcome, DecodeError> {
+    let partitions = listed.partitions;
+    check_limit("the number of partitions", partitions.into(), PARTITIONS_MAX.into())?;
+    Ok(Outcome::Listed {
+        items: listed.items.iter().map(decode_item).collect::<Result<_, _>>()?,
+        partitions: (partitions > 0).then_some(partitions),
+    })
 }
 
 fn decode_item(item: &pb::ListItem) -> Result<Listed, DecodeError> {

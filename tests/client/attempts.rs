@@ -297,9 +297,9 @@ fn every_endpoint_returns_its_status_or_an_error() {
     assert_eq!(executor.world.now(), ms(2000));
 }
 
-/// Symptom: a list waited for each node that hangs, beyond its timeout.
+/// Symptom: a watch waited for each node that hangs, beyond its timeout.
 #[test]
-fn a_list_keeps_its_timeout_while_nodes_hang() {
+fn the_search_for_partitions_keeps_its_timeout_while_nodes_hang() {
     for (last, time_max) in [(Health::Up, ms(600)), (Health::Hung, ms(1000))] {
         let (mut executor, cluster, client) = setup();
         let (world, client) = (executor.world.clone(), client.with_timeout(ms(1000)));
@@ -307,7 +307,10 @@ fn a_list_keeps_its_timeout_while_nodes_hang() {
             client.request(get("a")).await.unwrap();
             cluster.lock().health = vec![Health::Hung, Health::Hung, last];
             let start = world.now();
-            match client.list("").await {
+            match client
+                .watch_after("", &"0000000000000001/0:0.0.0".parse().unwrap())
+                .await
+            {
                 Ok(_) => assert_eq!(last, Health::Up),
                 Err(error) => assert!(
                     last == Health::Hung && error.to_string().contains("it does not answer"),
@@ -329,6 +332,6 @@ fn a_new_client_begins_at_a_node_that_has_replied() {
         drop(client.list("").await.unwrap());
         client.request(get("a")).await.unwrap();
     });
-    assert_eq!(asked(&cluster), [address(1)]);
+    assert_eq!(asked(&cluster), [address(1), address(1)]);
     assert!(executor.world.now() < ms(100));
 }

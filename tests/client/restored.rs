@@ -23,6 +23,8 @@ struct Nodes {
     new_partitions: u32,
     /// Whether the old node knows that its leaders are gone.
     has_noticed: AtomicBool,
+    /// Whether lists lack the number of partitions.
+    is_earlier_version: AtomicBool,
     /// The number of partitions that were listed.
     listed: AtomicU32,
 }
@@ -61,18 +63,22 @@ impl Caller for Nodes {
         request: Request,
         _: Duration,
     ) -> BoxFuture<'static, Result<Outcome, CallError>> {
+        let ((cluster, partitions), revision) = (self.cluster_at(endpoint), Revision::default());
+        let partition = request.partition(partitions);
+        // For the watch of a partition that is gone, this is the reply of earlier versions.
+        if endpoint != "second:1" || partition.0 >= partitions {
+            let refusal = NotLeader::without_leader(partition, partitions);
+            return Box::pin(async { Err(CallError::Request(refusal.into())) });
+        }
         let Request::Watch(watch) = request else {
             self.listed.fetch_add(1, Relaxed);
-            return Box::pin(async { Ok(Outcome::Listed(Vec::new())) });
+            let items = Vec::new();
+            let partitions = (!self.is_earlier_version.load(Relaxed)).then_some(partitions);
+            return Box::pin(async move { Ok(Outcome::Listed { items, partitions }) });
         };
-        let ((cluster, partitions), revision) = (self.cluster_at(endpoint), Revision::default());
         let (next, events) = (Bookmark { cluster, revision }, Vec::new());
-        // For a partition that is gone, this is the reply of earlier versions.
-        let leads = endpoint == "second:1" && watch.partition.0 < partitions;
-        let refusal = NotLeader::without_leader(watch.partition, partitions);
         Box::pin(async move {
             match watch.after {
-                _ if !leads => Err(CallError::Request(refusal.into())),
                 None => Ok(Outcome::Watched { events, next }),
                 Some(after) if after == next => std::future::pending().await,
                 Some(_) => Ok(Outcome::Compacted { next }),
@@ -130,11 +136,22 @@ fn a_watch_leaves_a_partition_that_is_gone_also_if_no_node_says_so() {
 }
 
 #[test]
-fn a_list_of_a_running_client_has_all_new_partitions() {
+fn a_list_from_an_earlier_version_takes_the_partitions_of_a_node_with_a_leader() {
     let (mut executor, nodes, client, _) = restore(3, "".into());
+    nodes.is_earlier_version.store(true, Relaxed);
     nodes.has_noticed.store(true, Relaxed);
     executor
         .block_on(async move { client.list("").await?.next().await })
         .unwrap();
     assert_eq!(nodes.listed.load(Relaxed), 3);
+}
+
+/// Symptom: while the old node still named a leader, the list silently left out partitions, or asked for missing ones.
+#[test]
+fn a_list_of_a_running_client_has_all_new_partitions() {
+    for partitions in [3, 1] {
+        let (mut executor, nodes, client, _) = restore(partitions, "".into());
+        let first = executor.block_on(async move { client.list("").await?.next().await });
+        assert_eq!((first, nodes.listed.load(Relaxed)), (Ok(None), partitions));
+    }
 }

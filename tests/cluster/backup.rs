@@ -17,6 +17,17 @@ async fn expect(cluster: &Cluster, line: &[&str], code: i32, text: &str) {
     );
 }
 
+/// Replaces a cluster of one node with its backup.
+async fn back_up_and_restore(cluster: &mut Cluster, partitions: u32) {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let file = folder.path().join("backup").display().to_string();
+    expect(cluster, &["backup", &file], 0, "").await;
+    cluster.kill(NodeId(1));
+    cluster.restore(file.as_ref(), partitions).await;
+    cluster.start_all();
+    cluster.ready().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_client_continues_with_the_restored_cluster() {
     let (mut cluster, folder) = (Cluster::start(3).await, tempfile::tempdir().unwrap());
@@ -78,20 +89,14 @@ async fn a_running_client_continues_with_the_restored_cluster() {
 /// Symptom: the watch said that its partition had no leader, although that partition did not exist any more.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_follows_its_lock_after_a_restore_with_fewer_partitions() {
-    let (mut cluster, folder) = (Cluster::start(1).await, tempfile::tempdir().unwrap());
-    let file = folder.path().join("backup").display().to_string();
+    let mut cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let watched = (0..)
         .map(|number| name(&format!("watched-{number}")))
         .find(|lock| lock.partition(PARTITIONS).0 > 0)
         .unwrap();
     let mut watch = client.watch(WatchTarget::Lock(watched.clone())).await.unwrap();
-    expect(&cluster, &["backup", &file], 0, "").await;
-
-    cluster.kill(NodeId(1));
-    cluster.restore(file.as_ref(), 1).await;
-    cluster.start_all();
-    cluster.ready().await;
+    back_up_and_restore(&mut cluster, 1).await;
     assert_eq!(watch.next().await, Err(ClientError::Compacted));
     must_lock(&client, &watched, &owner("next"), HELD).await;
     assert_eq!(watch.next().await.unwrap().resource, watched);
@@ -100,17 +105,11 @@ async fn a_watch_follows_its_lock_after_a_restore_with_fewer_partitions() {
 /// Symptoms: each partition reported the gap. Until the last one had, the position mixed revisions of two clusters.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_reports_a_restore_once() {
-    let (mut cluster, folder) = (Cluster::start(1).await, tempfile::tempdir().unwrap());
-    let file = folder.path().join("backup").display().to_string();
+    let mut cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let mut watch = client.watch("").await.unwrap();
     let old = watch.position();
-    expect(&cluster, &["backup", &file], 0, "").await;
-
-    cluster.kill(NodeId(1));
-    cluster.restore(file.as_ref(), PARTITIONS).await;
-    cluster.start_all();
-    cluster.ready().await;
+    back_up_and_restore(&mut cluster, PARTITIONS).await;
     let mut late = client.watch_after("", &old).await.unwrap();
     for (watch, has_begun) in [(&mut watch, true), (&mut late, false)] {
         assert_eq!(watch.next().await, Err(ClientError::Compacted));
@@ -120,5 +119,16 @@ async fn a_watch_reports_a_restore_once() {
     must_lock(&client, &name("new"), &owner("next"), HELD).await;
     for mut watch in [watch, late, continued] {
         assert_eq!(watch.next().await.unwrap().resource, name("new"));
+    }
+}
+
+/// Symptom: the list continued with the old partitions, and silently left out locks.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_list_does_not_continue_after_a_restore_with_more_partitions() {
+    let mut cluster = Cluster::start(1).await;
+    let mut list = cluster.client().await.list("").await.unwrap();
+    back_up_and_restore(&mut cluster, PARTITIONS + 1).await;
+    for _ in 0..=PARTITIONS {
+        assert_eq!(list.next().await, Err(ClientError::PartitionsChanged));
     }
 }

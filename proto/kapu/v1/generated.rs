@@ -114,7 +114,7 @@ pub struct GetRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListRequest {
-    /// NOT_LEADER errors contain the number of partitions.
+    /// Begin with 0; the reply has the number of partitions.
     #[prost(uint32, tag = "1")]
     pub partition: u32,
     /// Only locks whose names begin with this text.
@@ -213,6 +213,9 @@ pub struct KeptAlive {
 pub struct Listed {
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<ListItem>,
+    /// The number of partitions of the cluster that has replied. Earlier versions send 0.
+    #[prost(uint32, tag = "2")]
+    pub partitions: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Watched {

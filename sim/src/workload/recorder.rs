@@ -269,7 +269,7 @@ fn complete(operation: &mut Operation, result: &Result<Outcome, CallError>) {
         Ok(Outcome::Unlocked) => (Seen::Unlocked, None),
         Ok(Outcome::LockDoesNotExist) => (Seen::LockDoesNotExist, None),
         Ok(Outcome::InvalidOwner) => (Seen::InvalidOwner, None),
-        Ok(Outcome::Listed(_) | Outcome::Watched { .. } | Outcome::Compacted { .. }) => (Seen::Listed, None),
+        Ok(Outcome::Listed { .. } | Outcome::Watched { .. } | Outcome::Compacted { .. }) => (Seen::Listed, None),
         // The hold is lost: it is not known whether the lock is free or has another holder.
         Ok(Outcome::KeptAlive { .. }) => (Seen::Unknown, None),
         Err(error) if error.is_definite() => (Seen::Refused, None),

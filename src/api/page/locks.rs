@@ -243,7 +243,7 @@ impl<'a> Reader<'a> {
 
     async fn part(&self, partition: PartitionId, range: ListRange) -> Result<Vec<Listed>, RequestError> {
         match self.query(Query::List { partition, range }).await? {
-            Outcome::Listed(items) => Ok(items),
+            Outcome::Listed { items, .. } => Ok(items),
             _ => Err(RequestError::Unknown("the reply of the leader is not a list")),
         }
     }

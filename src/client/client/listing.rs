@@ -20,6 +20,8 @@ struct Part {
 pub struct List {
     client: Client,
     parts: Vec<Part>,
+    /// The number of partitions of the cluster, once it is known.
+    partitions: Option<u32>,
     has_hidden: bool,
 }
 
@@ -37,7 +39,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// [`ClientError`] if no node replies.
+    /// [`ClientError`] if there is no reply within the timeout.
     pub async fn list(&self, prefix: &str) -> Result<List, ClientError> {
         let prefix = prefix.to_owned();
         let range = ListRange {
@@ -123,26 +125,27 @@ impl Client {
     /// Lists the holds of the locks whose names begin with `range.prefix`, or their waiters, after `range.after`.
     ///
     /// # Errors
-    /// [`ClientError`] if no node replies.
+    /// [`ClientError`] if there is no reply within the timeout.
     #[doc(hidden)]
     pub async fn list_range(&self, range: ListRange) -> Result<List, ClientError> {
-        Ok(self.list_partitions(&range, (0..self.partitions().await?).map(PartitionId)))
+        // The reply of a leader has the right number of partitions. A status may be from an old node after a restore.
+        let mut list = self.list_partition(range.clone(), PartitionId(0));
+        list.fill().await?;
+        let partitions = match list.partitions {
+            Some(partitions) => partitions,
+            None => self.partitions().await?,
+        };
+        let others = (1..partitions).map(|number| Part::new(range.clone(), PartitionId(number)));
+        list.parts.extend(others);
+        list.partitions = Some(partitions);
+        Ok(list)
     }
 
-    pub(in crate::client) fn list_partitions(
-        &self,
-        range: &ListRange,
-        partitions: impl Iterator<Item = PartitionId>,
-    ) -> List {
-        let part = |partition| Part {
-            partition,
-            range: range.clone(),
-            items: VecDeque::new(),
-            is_complete: false,
-        };
+    pub(in crate::client) fn list_partition(&self, range: ListRange, partition: PartitionId) -> List {
         List {
             client: self.clone(),
-            parts: partitions.map(part).collect(),
+            parts: vec![Part::new(range, partition)],
+            partitions: None,
             has_hidden: false,
         }
     }
@@ -152,11 +155,9 @@ impl List {
     /// The next item; `None` at the end.
     ///
     /// # Errors
-    /// [`ClientError`] if a partition does not reply within the timeout.
+    /// [`ClientError`] if a partition does not reply within the timeout, and [`ClientError::PartitionsChanged`].
     pub async fn next(&mut self) -> Result<Option<Listed>, ClientError> {
-        for part in &mut self.parts {
-            part.fill(&self.client).await?;
-        }
+        self.fill().await?;
         let first = self.parts.iter_mut().filter(|part| !part.items.is_empty());
         let first = first.min_by(|a, b| a.items[0].resource.cmp(&b.items[0].resource));
         Ok(first.and_then(|part| part.items.pop_front()))
@@ -185,25 +186,42 @@ impl List {
     pub const fn has_hidden(&self) -> bool {
         self.has_hidden
     }
+
+    /// Requests the next items of each partition that has none left.
+    async fn fill(&mut self) -> Result<(), ClientError> {
+        for part in &mut self.parts {
+            if part.is_complete || !part.items.is_empty() {
+                continue;
+            }
+            let query = Query::List {
+                partition: part.partition,
+                range: part.range.clone(),
+            };
+            let outcome = self.client.request(Request::Query(query)).await?;
+            let Outcome::Listed { items, partitions } = outcome else {
+                return Err(ClientError::unexpected(&outcome));
+            };
+            self.partitions = self.partitions.or(partitions);
+            if partitions.is_some() && partitions != self.partitions {
+                return Err(ClientError::PartitionsChanged);
+            }
+            match items.last() {
+                Some(last) => part.range.after = Some((last.resource.clone(), last.number)),
+                None => part.is_complete = true,
+            }
+            part.items = items.into();
+        }
+        Ok(())
+    }
 }
 
 impl Part {
-    async fn fill(&mut self, client: &Client) -> Result<(), ClientError> {
-        if self.is_complete || !self.items.is_empty() {
-            return Ok(());
+    const fn new(range: ListRange, partition: PartitionId) -> Self {
+        Self {
+            partition,
+            range,
+            items: VecDeque::new(),
+            is_complete: false,
         }
-        let query = Query::List {
-            partition: self.partition,
-            range: self.range.clone(),
-        };
-        match client.request(Request::Query(query)).await? {
-            Outcome::Listed(items) => self.items = items.into(),
-            outcome => return Err(ClientError::unexpected(&outcome)),
-        }
-        match self.items.back() {
-            Some(last) => self.range.after = Some((last.resource.clone(), last.number)),
-            None => self.is_complete = true,
-        }
-        Ok(())
     }
 }

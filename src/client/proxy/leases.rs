@@ -395,7 +395,7 @@ impl Proxy {
             prefix,
             ..ListRange::default()
         };
-        let mut list = self.client.list_partitions(&range, [partition].into_iter());
+        let mut list = self.client.list_partition(range, partition);
         while found.len() <= count_max
             && let Some(item) = list.next().await?
         {

@@ -43,10 +43,14 @@ impl Table {
                     bytes += ITEM_COST_BYTES + texts.iter().sum::<usize>();
                     bytes <= limits::LIST_BYTES_MAX
                 };
-                Outcome::Listed(match range.waiters {
+                let items = match range.waiters {
                     true => self.list_waiters(now, range).take_while(has_room).collect(),
                     false => self.list_holds(now, range).take_while(has_room).collect(),
-                })
+                };
+                Outcome::Listed {
+                    items,
+                    partitions: None,
+                }
             }
         }
     }

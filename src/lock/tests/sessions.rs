@@ -53,7 +53,7 @@ fn list(table: &Table, now: LogTime, waiters: bool) -> Vec<Listed> {
             ..ListRange::default()
         },
     );
-    let Outcome::Listed(items) = table.query(now, &Query::List { partition, range }) else {
+    let Outcome::Listed { items, .. } = table.query(now, &Query::List { partition, range }) else {
         panic!("not a list")
     };
     items.into_iter().filter(|item| !item.holder.is_lost).collect()

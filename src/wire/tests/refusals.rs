@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::limits;
-use crate::lock::Request;
+use crate::lock::{Outcome, Request};
 use crate::raft::Body;
 use crate::types::{Index, InvalidInput};
 use crate::wire::*;
@@ -214,4 +214,12 @@ fn a_request_that_keeps_too_many_holds_alive_is_refused() {
     let max = limits::KEPT_ALIVE_BYTES_MAX / (limits::KEPT_ALIVE_COST_BYTES + 1);
     assert!(asks(max).is_ok());
     assert!(matches!(asks(max + 1), Err(InvalidInput::ManyHolds(_))));
+}
+
+/// A client allocates memory for each partition of a list.
+#[test]
+fn a_list_with_too_many_partitions_is_refused() {
+    let (items, partitions) = (Vec::new(), Some(limits::PARTITIONS_MAX + 1));
+    let result = outcome_from_reply(&outcome_to_reply(&Outcome::Listed { items, partitions }));
+    assert!(matches!(result, Err(DecodeError::OverLimit { .. })), "{result:?}");
 }

@@ -199,7 +199,10 @@ pub fn outcome() -> impl Strategy<Value = Outcome> {
             5 => Outcome::LockDoesNotExist,
             6 => Outcome::Waiting { ahead: count, holder },
             7 => Outcome::Paused { ends_in_ms: count },
-            8 => Outcome::Listed(listed),
+            8 => Outcome::Listed {
+                items: listed,
+                partitions: [None, Some(1), Some(crate::limits::PARTITIONS_MAX)][slot as usize % 3],
+            },
             9 => Outcome::KeptAlive {
                 lost: vec![0, slot as usize],
                 wanted: vec![(slot as usize, count)],
