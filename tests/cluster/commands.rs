@@ -6,11 +6,10 @@ use std::time::Duration;
 use kapu::types::NodeId;
 use rustix::process::Signal;
 use serde_json::Value;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::harness::{Cluster, PARTITIONS, free_address};
 use crate::ledger::HELD;
-use crate::process::{Process, is_alive, kapu, run, stderr, stdout, until};
+use crate::process::{Process, is_alive, kapu, run, signals, stderr, stdout, until};
 use crate::requests::{holder, must_lock, name, owner};
 
 /// Runs a command with `--output json`, and returns the exit code and the value.
@@ -249,26 +248,9 @@ async fn a_signal_reaches_the_command_and_the_lock_is_released() {
     );
 }
 
-/// A mask of signals in the status of a process.
-fn signals(process: &str, field: &str) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("the process runs");
-    let mask = status.lines().find_map(|line| line.strip_prefix(field));
-    u64::from_str_radix(mask.expect("a mask of signals").trim(), 16).expect("a mask")
-}
-
-/// Makes new processes react to SIGHUP, even if the tests were started with `nohup`: a child inherits an ignored
-/// signal, but not a handler.
-pub fn allow_hangups() {
-    if signals("self", "SigIgn:") & 1 != 0 {
-        // The handler stays until the process ends.
-        drop(signal(SignalKind::hangup()).expect("SIGHUP can be handled"));
-    }
-}
-
 /// Symptom: after the terminal was closed, the lock stayed held for the whole ttl.
 #[tokio::test]
 async fn a_closed_terminal_releases_the_lock() {
-    allow_hangups();
     let cluster = Cluster::start(1).await;
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (mut lock, command) = start_holding(&cluster, directory.path(), &[], "true").await;

@@ -4,7 +4,6 @@ use std::path::Path;
 
 use rustix::process::Signal;
 
-use crate::commands::allow_hangups;
 use crate::harness::Cluster;
 use crate::process::{Process, until};
 
@@ -33,7 +32,6 @@ async fn a_leader_that_loses_begins_again_unless_it_was_asked_to_stop() {
         echo $KAPU_FENCING_TOKEN >> starts; while :; do sleep 0.05; done";
     let line = ["elect", "a", "--ttl", "1h", "--grace", "1m", "--", "sh", "-c", script];
     let stderr = std::fs::File::create(&log).expect("a file in a temporary directory");
-    allow_hangups();
     let mut leader = Process::start(cluster.at(&line).current_dir(&directory).stderr(stderr));
 
     let token = started(&starts, 1).await;

@@ -10,7 +10,6 @@ use std::process::{ChildStdin, Command, Stdio};
 use kapu::types::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::commands::allow_hangups;
 use crate::harness::Cluster;
 use crate::process::{Process, is_alive, run, until};
 
@@ -64,7 +63,6 @@ async fn with_nohup_kapu_and_its_command_ignore_a_hangup() {
 /// happened if `kapu` was killed while it waited for that work.
 #[tokio::test]
 async fn work_in_another_group_ends_after_a_signal_has_ended_its_shell() {
-    allow_hangups();
     let cluster = Cluster::start(1).await;
     let directory = tempfile::tempdir().expect("a temporary directory");
     let work = "sh -c 'trap \"\" TERM; echo $$ >> \"$0\"; exec sleep 600' \"$0\"";
@@ -93,7 +91,6 @@ async fn work_in_another_group_ends_after_a_signal_has_ended_its_shell() {
 /// the work.
 #[tokio::test]
 async fn work_in_another_session_ends_after_a_hangup_has_ended_its_parent() {
-    allow_hangups();
     let cluster = Cluster::start(1).await;
     let directory = tempfile::tempdir().expect("a temporary directory");
     let report = "echo $$ >> \"$0\"; exec sleep 600";

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kapu::clock::{Clock, SystemClock};
 use rustix::process::{Pid, Signal, kill_process};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// Deadline of every wait. `KAPU_DEADLINE` sets another one, in seconds, for long measurements.
 pub const DEADLINE: Duration = Duration::from_secs(60);
@@ -47,11 +48,28 @@ pub async fn until<T>(what: &str, mut found: impl AsyncFnMut() -> Option<T>) -> 
     }
 }
 
+/// A mask of signals in the status of a process.
+pub fn signals(process: &str, field: &str) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("the process runs");
+    let mask = status.lines().find_map(|line| line.strip_prefix(field));
+    u64::from_str_radix(mask.expect("a mask of signals").trim(), 16).expect("a mask")
+}
+
+/// Makes new processes react to SIGHUP, even if the tests were started with `nohup`: a child inherits an ignored
+/// signal, but not a handler.
+fn allow_hangups() {
+    if cfg!(target_os = "linux") && signals("self", "SigIgn:") & 1 != 0 {
+        // The handler stays until the process ends.
+        drop(signal(SignalKind::hangup()).expect("SIGHUP can be handled"));
+    }
+}
+
 /// A child process that is killed at the end of the test.
 pub struct Process(Child);
 
 impl Process {
     pub fn start(command: &mut Command) -> Self {
+        allow_hangups();
         Self(command.spawn().expect("the binary starts"))
     }
 
