@@ -99,7 +99,8 @@ pub enum RequestError {
     Expired,
     /// Definite: the request is for another cluster than that of this node.
     #[error(
-        "this node belongs to another cluster, {0}; check the endpoints, or restart the client to use that cluster"
+        "this node belongs to another cluster, {0}; check the endpoints and the cluster id. Only if that cluster has \
+         replaced yours, restart the client for it"
     )]
     OtherCluster(ClusterId),
     /// Definite: the node is stopping.
