@@ -203,14 +203,20 @@ impl Client {
 
     /// Starts a watch in the cluster `oldest` or in one of its successors.
     async fn watch_cluster(&self, target: WatchTarget, mut oldest: Option<ClusterId>) -> Result<Watch, ClientError> {
-        loop {
+        'status: loop {
             let (cluster, partitions) = self.cluster_and_partitions(oldest).await?;
-            let watch = self.watch_partitions(target.clone(), partitions).await?;
-            // After a restore, an old node may have named its number of partitions, while the new cluster replies.
-            match watch.after.values().flatten().find(|after| after.cluster != cluster) {
-                Some(after) => oldest = Some(after.cluster),
-                None => return Ok(watch),
+            let mut watch = Watch::new(self, target.clone(), partitions, &Position::default());
+            while watch.after.values().any(Option::is_none) {
+                watch.receive().await?;
+                // After a restore, an old node may have named its number of partitions, while the new cluster replies.
+                if let Some(Some(after)) = watch.after.get(&watch.last)
+                    && after.cluster != cluster
+                {
+                    oldest = Some(after.cluster);
+                    continue 'status;
+                }
             }
+            return Ok(watch);
         }
     }
 

@@ -84,10 +84,9 @@ pub enum Outcome {
     InvalidOwner,
     /// A part of a list.
     Listed {
-        /// The items; none after the last one.
+        /// The next items. Empty at the end of the list.
         items: Vec<Listed>,
-        /// The number of partitions of the cluster. A table does not know it, so its node adds it. Earlier versions
-        /// do not.
+        /// The number of partitions of the cluster. `LockHandle::submit` sets it. `None` from earlier versions.
         partitions: Option<u32>,
     },
     /// All events up to `next` that the caller asked for, perhaps none.

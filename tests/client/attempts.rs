@@ -297,7 +297,7 @@ fn every_endpoint_returns_its_status_or_an_error() {
     assert_eq!(executor.world.now(), ms(2000));
 }
 
-/// Symptom: a watch waited for each node that hangs, beyond its timeout.
+/// Symptom: the search waited for each node that hangs, beyond its timeout.
 #[test]
 fn the_search_for_partitions_keeps_its_timeout_while_nodes_hang() {
     for (last, time_max) in [(Health::Up, ms(600)), (Health::Hung, ms(1000))] {
@@ -332,6 +332,6 @@ fn a_new_client_begins_at_a_node_that_has_replied() {
         drop(client.list("").await.unwrap());
         client.request(get("a")).await.unwrap();
     });
-    assert_eq!(asked(&cluster), [address(1), address(1)]);
+    assert_eq!(asked(&cluster), [address(1), address(1)], "the list and the get");
     assert!(executor.world.now() < ms(100));
 }

@@ -119,9 +119,11 @@ fn a_running_watch_continues_with_all_new_partitions() {
 
 #[test]
 fn a_new_watch_of_a_running_client_has_all_new_partitions() {
-    let (mut executor, _, client, _) = restore(3, "".into());
-    let watch = executor.block_on(async move { client.watch("").await }).unwrap();
-    assert_eq!(watch.position().to_string(), format!("{NEW}/0:0.0.0,1:0.0.0,2:0.0.0"));
+    for (partitions, revisions) in [(3, "0:0.0.0,1:0.0.0,2:0.0.0"), (1, "0:0.0.0")] {
+        let (mut executor, _, client, _) = restore(partitions, "".into());
+        let watch = executor.block_on(async move { client.watch("").await }).unwrap();
+        assert_eq!(watch.position().to_string(), format!("{NEW}/{revisions}"));
+    }
 }
 
 #[test]
@@ -154,4 +156,16 @@ fn a_list_of_a_running_client_has_all_new_partitions() {
         let first = executor.block_on(async move { client.list("").await?.next().await });
         assert_eq!((first, nodes.listed.load(Relaxed)), (Ok(None), partitions));
     }
+}
+
+/// Symptom: the list said again and again that a partition had no leader, although that did not exist any more.
+#[test]
+fn a_list_does_not_continue_after_a_restore_with_fewer_partitions() {
+    let (mut executor, nodes, client, _) = restore(1, "".into());
+    nodes.is_restored.store(false, Relaxed);
+    executor.block_on(async move {
+        let mut list = client.list("").await.unwrap();
+        nodes.is_restored.store(true, Relaxed);
+        assert_eq!(list.next().await, Err(ClientError::PartitionsChanged));
+    });
 }

@@ -1,5 +1,7 @@
 //! A backup under load, and a new cluster from it with another number of partitions.
 
+use std::time::Duration;
+
 use kapu::client::{Client, ClientError, WatchTarget};
 use kapu::types::NodeId;
 
@@ -131,4 +133,18 @@ async fn a_list_does_not_continue_after_a_restore_with_more_partitions() {
     for _ in 0..=PARTITIONS {
         assert_eq!(list.next().await, Err(ClientError::PartitionsChanged));
     }
+}
+
+/// Symptom: with a single endpoint, the list took its other partitions from an unrelated cluster at that address.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_list_does_not_continue_in_a_cluster_that_was_not_restored() {
+    let mut cluster = Cluster::start(1).await;
+    let client = cluster.client().await.with_timeout(Duration::from_secs(3));
+    let mut list = client.list("").await.unwrap();
+    cluster.kill(NodeId(1));
+    cluster.wipe(NodeId(1));
+    cluster.start_all();
+    cluster.ready().await;
+    let error = list.next().await.unwrap_err();
+    assert!(matches!(error, ClientError::Unreachable { .. }), "{error}");
 }

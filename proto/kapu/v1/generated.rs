@@ -131,7 +131,7 @@ pub struct ListRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {
-    /// NOT_LEADER errors contain the number of partitions.
+    /// `Status` lists the partitions.
     #[prost(uint32, tag = "1")]
     pub partition: u32,
     /// Only locks whose names begin with this text.

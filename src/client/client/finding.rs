@@ -1,4 +1,4 @@
-//! Finds out the cluster of the endpoints before the first request, and its partitions before a watch.
+//! Finds out the cluster of the endpoints before the first request, and its partitions when they are needed.
 
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;

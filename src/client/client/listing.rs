@@ -7,6 +7,9 @@ use crate::client::ClientError;
 use crate::lock::{Command, Holder, ListRange, Listed, Outcome, Query, Request};
 use crate::types::{FencingToken, Identity, PartitionId, Resource};
 
+/// If a partition has no leader, the check for a restore may take a tenth of the timeout in addition.
+const CHECK_TIMEOUT_DIVISOR: u32 = 10;
+
 /// The items of one partition that the cluster has sent and the caller has not taken.
 struct Part {
     partition: PartitionId,
@@ -128,11 +131,16 @@ impl Client {
     /// [`ClientError`] if there is no reply within the timeout.
     #[doc(hidden)]
     pub async fn list_range(&self, range: ListRange) -> Result<List, ClientError> {
+        if self.cluster().await?.is_none() {
+            // The client learns its cluster from the status, so the list cannot continue in an unrelated one.
+            self.partitions().await?;
+        }
         // The reply of a leader has the right number of partitions. A status may be from an old node after a restore.
         let mut list = self.list_partition(range.clone(), PartitionId(0));
         list.fill().await?;
         let partitions = match list.partitions {
             Some(partitions) => partitions,
+            // Earlier versions do not send the number.
             None => self.partitions().await?,
         };
         let others = (1..partitions).map(|number| Part::new(range.clone(), PartitionId(number)));
@@ -141,6 +149,7 @@ impl Client {
         Ok(list)
     }
 
+    /// The list of one partition. It sends no request until it is read.
     pub(in crate::client) fn list_partition(&self, range: ListRange, partition: PartitionId) -> List {
         List {
             client: self.clone(),
@@ -155,7 +164,8 @@ impl List {
     /// The next item; `None` at the end.
     ///
     /// # Errors
-    /// [`ClientError`] if a partition does not reply within the timeout, and [`ClientError::PartitionsChanged`].
+    /// [`ClientError`] if a partition does not reply within the timeout. Begin a new list after
+    /// [`ClientError::PartitionsChanged`].
     pub async fn next(&mut self) -> Result<Option<Listed>, ClientError> {
         self.fill().await?;
         let first = self.parts.iter_mut().filter(|part| !part.items.is_empty());
@@ -193,18 +203,16 @@ impl List {
             if part.is_complete || !part.items.is_empty() {
                 continue;
             }
-            let query = Query::List {
-                partition: part.partition,
-                range: part.range.clone(),
-            };
-            let outcome = self.client.request(Request::Query(query)).await?;
-            let Outcome::Listed { items, partitions } = outcome else {
-                return Err(ClientError::unexpected(&outcome));
-            };
-            self.partitions = self.partitions.or(partitions);
-            if partitions.is_some() && partitions != self.partitions {
-                return Err(ClientError::PartitionsChanged);
+            let reply = part.request(&self.client, &mut self.partitions).await;
+            if matches!(reply, Err(ClientError::NoLeader { .. })) && part.partition != PartitionId(0) {
+                // A restore may have removed the partition. The first one always exists.
+                let first = Part::new(part.range.clone(), PartitionId(0));
+                let client = self.client.with_timeout(self.client.timeout() / CHECK_TIMEOUT_DIVISOR);
+                if first.request(&client, &mut self.partitions).await == Err(ClientError::PartitionsChanged) {
+                    return Err(ClientError::PartitionsChanged);
+                }
             }
+            let items = reply?;
             match items.last() {
                 Some(last) => part.range.after = Some((last.resource.clone(), last.number)),
                 None => part.is_complete = true,
@@ -222,6 +230,21 @@ impl Part {
             range,
             items: VecDeque::new(),
             is_complete: false,
+        }
+    }
+
+    /// Requests the next items. Compares the number of partitions in the reply with `known`, or sets that.
+    async fn request(&self, client: &Client, known: &mut Option<u32>) -> Result<Vec<Listed>, ClientError> {
+        let query = Query::List {
+            partition: self.partition,
+            range: self.range.clone(),
+        };
+        match client.request(Request::Query(query)).await? {
+            Outcome::Listed { items, partitions } => match partitions {
+                Some(count) if *known.get_or_insert(count) != count => Err(ClientError::PartitionsChanged),
+                _ => Ok(items),
+            },
+            outcome => Err(ClientError::unexpected(&outcome)),
         }
     }
 }
