@@ -78,12 +78,11 @@ pub async fn run(args: ListArgs, client: &Client, output: Output) -> Result<Exit
         if page.items.len() >= args.limit as usize
             && let Some(last) = last.filter(is_next_lock)
         {
-            match last.resource == listed.resource.as_str() {
-                true => note("there are more; give a higher --limit to see them"),
-                false => note(format_args!(
-                    "there are more; continue with --after {:?}",
-                    last.resource
-                )),
+            // Users paste the hint into a shell. A name that needs no escapes is safe between single quotes.
+            let name = &last.resource;
+            match name != listed.resource.as_str() && printable(name) == *name {
+                true => note(format_args!("there are more; continue with --after='{name}'")),
+                false => note("there are more; give a higher --limit to see them"),
             }
             page.more = true;
             break;

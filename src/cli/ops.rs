@@ -211,8 +211,8 @@ pub async fn force_release(args: ForceReleaseArgs, client: &Client, output: Outp
     let outcome = client.force(args.name.clone(), token, args.skip_delay).await?;
     if outcome == Outcome::InvalidOwner {
         note(format_args!(
-            "nothing was released: no hold has the token {}. `kapu get {}` shows the holder and its token",
-            args.token, args.name
+            "nothing was released: no hold has the token {}. `kapu get` shows the holder and its token",
+            args.token
         ));
     }
     if outcome == Outcome::Unlocked {

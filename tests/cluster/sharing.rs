@@ -182,3 +182,20 @@ async fn a_job_that_fails_keeps_its_lock_whatever_its_exit_code_is() {
     let (_, list) = json(&cluster, &["list", "a"]).await;
     assert_eq!(list["items"][0]["permits"], 1);
 }
+
+/// Symptom: the hint had the name in double quotes, so a shell ran a command that another client had put into a name.
+#[tokio::test]
+async fn the_hint_for_the_rest_of_a_list_is_safe_in_a_shell() {
+    let cluster = Cluster::start(1).await;
+    for name in ["$(id)", "a'$(id)'", "b\n", "c"] {
+        assert_eq!(json(&cluster, &["try-lock", name]).await.0, Some(0));
+    }
+    for (limit, hint) in [
+        ("1", "--after='$(id)'"),
+        ("2", "higher --limit"),
+        ("3", "higher --limit"),
+    ] {
+        let output = cluster.run_kapu(&["list", "--limit", limit]).await;
+        assert!(stderr(&output).contains(hint), "{output:?}");
+    }
+}

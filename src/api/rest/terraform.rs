@@ -49,7 +49,7 @@ pub async fn answer(
         // Some versions of `terraform force-unlock` do not send the id. The lock may belong to a later run by now.
         "UNLOCK" if body.is_empty() => {
             let detail = format!(
-                "the call names no lock ID; `kapu get {resource}` shows the token for `kapu force-release {resource} --token TOKEN`"
+                "the call names no lock ID; `kapu get NAME` shows the token for `kapu force-release NAME --token TOKEN`. The name is {resource}"
             );
             return Err(Problem::new(Kind::InvalidInput, detail));
         }
