@@ -220,6 +220,8 @@ impl Client {
         }
     }
 
+    /// Starts a watch for a node, which knows the number of partitions.
+    #[cfg(feature = "node")]
     pub(super) async fn watch_partitions(&self, target: WatchTarget, partitions: u32) -> Result<Watch, ClientError> {
         let mut watch = Watch::new(self, target, partitions, &Position::default());
         while watch.after.values().any(Option::is_none) {
