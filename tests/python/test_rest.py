@@ -385,6 +385,18 @@ def test_pages_list_more_than_1000_locks_in_order(follower, name):
     assert [item["resource"] for page in pages for item in page["items"]] == names
 
 
+def test_a_limit_makes_pages_shorter(follower, name):
+    names = [f"{name}/{number}" for number in range(3)]
+    for resource in names:
+        lock(follower, resource, "a")
+    first = success(follower.get("/v1/locks", prefix=name, limit=2))
+    second = success(follower.get("/v1/locks", prefix=name, limit=1000, after=first["next"]))
+    assert [[item["resource"] for item in page["items"]] for page in (first, second)] == [names[:2], names[2:]]
+    assert not second.get("next")
+    for limit in (0, 1001, -1, "all"):
+        assert problem(follower.get("/v1/locks", limit=limit)) == (400, "invalid-input")
+
+
 def test_a_watch_reports_its_prefix_and_continues_at_other_nodes(cluster, follower, name):
     with watch(follower, prefix=name) as events:
         assert next(events)["event"] == "started"

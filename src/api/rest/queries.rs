@@ -94,11 +94,14 @@ pub struct List {
     waiting: bool,
     /// The value of `next` in the page before.
     after: Option<String>,
+    /// The maximum number of items in the page.
+    #[param(minimum = 1, maximum = 1000, default = 1000)]
+    limit: Option<usize>,
 }
 
 #[derive(Serialize, ToSchema)]
 pub struct Page {
-    /// Up to 1000, ordered by the names of their locks.
+    /// Up to `limit`, ordered by the names of their locks.
     items: Vec<Item>,
     /// If there may be more items: the value of `after` for the next page.
     next: Option<String>,
@@ -117,13 +120,19 @@ struct Item {
 /// List holders or waiters
 #[utoipa::path(get, path = "/v1/locks", params(List), responses((status = OK, body = Page)))]
 pub async fn list(Extension(entrance): Node, Params(params): Params<List>) -> Result<Json<Page>, Problem> {
+    let limit = params.limit.unwrap_or(PAGE_ITEMS_MAX);
+    if !(1..=PAGE_ITEMS_MAX).contains(&limit) {
+        let detail =
+            format!("`limit` is {limit}; give 1 to {PAGE_ITEMS_MAX}, and send `next` as `after` for more items");
+        return Err(Problem::new(Kind::InvalidInput, detail));
+    }
     let range = ListRange {
         waiters: params.waiting,
         prefix: check_prefix(&params.prefix)?,
         after: params.after.as_deref().map(decode_after).transpose()?,
     };
     let (mut list, mut items) = (entrance.proxy().client().list_range(range).await?, Vec::new());
-    while items.len() < PAGE_ITEMS_MAX
+    while items.len() < limit
         && let Some(item) = list.next_shown().await?
     {
         items.push(Item {
@@ -133,7 +142,7 @@ pub async fn list(Extension(entrance): Node, Params(params): Params<List>) -> Re
             holder: item.holder.into(),
         });
     }
-    let next = items.get(PAGE_ITEMS_MAX - 1).map(encode_after);
+    let next = items.get(limit - 1).map(encode_after);
     Ok(Json(Page { items, next }))
 }
 
