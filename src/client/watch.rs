@@ -40,6 +40,15 @@ pub struct Position {
 #[error("{0:?} is not a position; use the text that a watch has returned, such as 196d0db8adb899cf/0:17.2.5")]
 pub struct BadPosition(String);
 
+impl Position {
+    /// Whether it has the partitions of `target`, in a cluster with `count` partitions.
+    fn fits(&self, target: &WatchTarget, count: u32) -> bool {
+        let has = |numbers: Range<u32>| self.revisions.keys().copied().eq(numbers.map(PartitionId));
+        // Earlier versions of `kapu watch --exact` printed positions with all partitions.
+        has(target.partitions(count)) || has(0..count)
+    }
+}
+
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.cluster)?;
@@ -178,13 +187,16 @@ impl Client {
     /// [`ClientError`] if no node replies, and [`ClientError::Compacted`] if the position is for other partitions.
     /// Use a position only with the prefix or the lock that it came from; other mistakes are not noticed.
     pub async fn watch_after(&self, target: impl Into<WatchTarget>, position: &Position) -> Result<Watch, ClientError> {
-        let (target, partitions) = (target.into(), self.partitions().await?);
-        let has = |numbers: Range<u32>| position.revisions.keys().copied().eq(numbers.map(PartitionId));
-        // Earlier versions of `kapu watch --exact` printed positions with all partitions.
-        if !has(target.partitions(partitions)) && !has(0..partitions) {
-            return Err(ClientError::Compacted);
+        let (target, (cluster, mut partitions)) = (target.into(), self.cluster_and_partitions(None).await?);
+        if cluster != position.cluster && !position.fits(&target, partitions) {
+            // The status may be from an old node after a restore. A new watch gets the cluster from the leaders.
+            let cluster = self.watch(target.clone()).await?.position().cluster;
+            (_, partitions) = self.cluster_and_partitions(Some(cluster)).await?;
         }
-        Ok(Watch::new(self, target, partitions, position))
+        match position.fits(&target, partitions) {
+            true => Ok(Watch::new(self, target, partitions, position)),
+            false => Err(ClientError::Compacted),
+        }
     }
 
     /// Reports who holds the lock `name`, now and after each change: for example who leads an election.

@@ -126,6 +126,23 @@ fn a_new_watch_of_a_running_client_has_all_new_partitions() {
     }
 }
 
+/// Symptom: the position did not fit the partitions of the old node, so the client reported a gap that did not exist.
+#[test]
+fn a_watch_continues_at_a_position_of_the_new_cluster() {
+    let (mut executor, _, client, _) = restore(3, "".into());
+    executor.block_on(async move {
+        let position = format!("{NEW}/0:0.0.0,1:0.0.0,2:0.0.0").parse().unwrap();
+        assert_eq!(client.watch_after("", &position).await.unwrap().position(), position);
+        for other in [NEW, ClusterId(9)] {
+            let position = format!("{other}/0:0.0.0").parse().unwrap();
+            assert_eq!(
+                client.watch_after("", &position).await.err(),
+                Some(ClientError::Compacted)
+            );
+        }
+    });
+}
+
 #[test]
 fn a_watch_leaves_a_partition_that_is_gone_also_if_no_node_says_so() {
     let mut names = (0..).map(|number| Resource::new(&format!("lock-{number}")).unwrap());
