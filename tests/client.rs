@@ -15,6 +15,8 @@ mod cluster;
 mod executor;
 #[path = "client/guards.rs"]
 mod guards;
+#[path = "client/lists.rs"]
+mod lists;
 #[path = "client/proxy.rs"]
 mod proxy;
 #[path = "client/replaced.rs"]

@@ -12,8 +12,6 @@ pub(super) mod line;
 mod listing;
 mod members;
 
-pub use listing::List;
-
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

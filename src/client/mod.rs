@@ -47,6 +47,7 @@ mod error;
 mod grpc;
 mod guard;
 mod lease;
+mod list;
 #[cfg(feature = "node")]
 pub mod proxy;
 mod reentrant;
@@ -59,10 +60,11 @@ mod watch;
 
 pub use acquire::{LockBuilder, Waiting};
 pub use caller::{CallOptions, Caller, OnForcedRelease};
-pub use client::{Client, ClientEnv, List};
+pub use client::{Client, ClientEnv};
 pub use error::ClientError;
 pub use grpc::GrpcCaller;
 pub use guard::LockGuard;
+pub use list::List;
 pub use reentrant::{ReentrantGuard, ReentrantLock};
 pub use several::{LockAllBuilder, LockGuards};
 pub use watch::{BadPosition, Observer, Position, Watch, WatchTarget};

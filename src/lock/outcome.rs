@@ -84,10 +84,12 @@ pub enum Outcome {
     InvalidOwner,
     /// A part of a list.
     Listed {
-        /// The next items. Empty at the end of the list.
+        /// The next items. Empty after the end of the list.
         items: Vec<Listed>,
         /// The number of partitions of the cluster. `LockHandle::submit` sets it. `None` from earlier versions.
         partitions: Option<u32>,
+        /// Whether no items follow in this partition. Always false from earlier versions.
+        is_last: bool,
     },
     /// All events up to `next` that the caller asked for, perhaps none.
     Watched {

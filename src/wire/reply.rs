@@ -118,11 +118,12 @@ pub fn outcome_to_reply(outcome: &Outcome) -> pb::LockReply {
         },
         Outcome::LockDoesNotExist => reply(pb::Outcome::LockDoesNotExist),
         Outcome::InvalidOwner => reply(pb::Outcome::InvalidOwner),
-        Outcome::Listed { items, partitions } => pb::LockReply {
-            listed: Some(Box::new(pb::Listed {
-                items: items.iter().map(encode_item).collect(),
-                partitions: partitions.unwrap_or(0),
-            })),
+        Outcome::Listed {
+            items,
+            partitions,
+            is_last,
+        } => pb::LockReply {
+            listed: Some(encode_listed(items, *partitions, *is_last)),
             ..reply(pb::Outcome::Listed)
         },
         Outcome::Watched { events, next } => pb::LockReply {
@@ -177,6 +178,14 @@ fn with_holder(holder: &Holder, reply: pb::LockReply) -> pb::LockReply {
         is_lost: holder.is_lost,
         ..reply
     }
+}
+
+fn encode_listed(items: &[Listed], partitions: Option<u32>, is_last: bool) -> Box<pb::Listed> {
+    Box::new(pb::Listed {
+        items: items.iter().map(encode_item).collect(),
+        partitions: partitions.unwrap_or(0),
+        is_last,
+    })
 }
 
 fn encode_item(item: &Listed) -> pb::ListItem {
@@ -361,6 +370,7 @@ fn decode_listed(listed: &pb::Listed) -> Result<Outcome, DecodeError> {
     Ok(Outcome::Listed {
         items: listed.items.iter().map(decode_item).collect::<Result<_, _>>()?,
         partitions: (partitions > 0).then_some(partitions),
+        is_last: listed.is_last,
     })
 }
 

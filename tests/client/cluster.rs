@@ -329,6 +329,17 @@ impl State {
         self.answers.extend(self.table.take_answers());
     }
 
+    /// All partitions share one table. So with several of them, all locks of a list must fit into one reply.
+    fn query(&self, now: LogTime, query: &Query) -> Outcome {
+        let count = u32::try_from(self.leaders.len()).unwrap();
+        let mut outcome = self.table.query(now, query);
+        if let Outcome::Listed { items, partitions, .. } = &mut outcome {
+            items.retain(|item| item.resource.partition(count) == query.partition(count));
+            *partitions = Some(count);
+        }
+        outcome
+    }
+
     fn apply(&mut self, request: &Request, now: LogTime) -> (Ticket, Outcome) {
         self.advance(now);
         self.commands += 1;
@@ -337,7 +348,7 @@ impl State {
             number: 0,
         };
         let outcome = match request {
-            Request::Query(query) => self.table.query(now, query),
+            Request::Query(query) => self.query(now, query),
             Request::Watch(_) => unreachable!("no test of this cluster watches"),
             Request::Command(command) => {
                 let outcome = self.table.apply(now, ticket, command);

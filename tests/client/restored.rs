@@ -74,7 +74,13 @@ impl Caller for Nodes {
             self.listed.fetch_add(1, Relaxed);
             let items = Vec::new();
             let partitions = (!self.is_earlier_version.load(Relaxed)).then_some(partitions);
-            return Box::pin(async move { Ok(Outcome::Listed { items, partitions }) });
+            return Box::pin(async move {
+                Ok(Outcome::Listed {
+                    items,
+                    partitions,
+                    is_last: partitions.is_some(),
+                })
+            });
         };
         let (next, events) = (Bookmark { cluster, revision }, Vec::new());
         Box::pin(async move {

@@ -216,6 +216,9 @@ pub struct Listed {
     /// The number of partitions of the cluster that has replied. Earlier versions send 0.
     #[prost(uint32, tag = "2")]
     pub partitions: u32,
+    /// No items follow in this partition. Earlier versions send false, so also stop at a reply without items.
+    #[prost(bool, tag = "3")]
+    pub is_last: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Watched {

@@ -181,20 +181,22 @@ fn resource(name: &str) -> Resource {
 
 /// Lists all shared locks. Each name and number comes once, in order.
 async fn list(actor: &mut Actor) {
-    let range = ListRange {
+    let mut range = ListRange {
         waiters: actor.sometimes(50),
         prefix: PREFIX.to_owned(),
         after: None,
     };
-    let Ok(mut list) = actor.client.list_range(range).await else {
-        return;
-    };
-    let mut last = None;
-    while let Ok(Some(item)) = list.next().await {
-        let key = (item.resource, item.number);
-        assert!(last.as_ref() < Some(&key), "{key:?} is listed after {last:?}");
-        last = Some(key);
-        actor.note("listed");
+    // The items fit into one reply, so only a second list makes the nodes continue after an item.
+    for _ in 0..2 {
+        let Ok(mut list) = actor.client.list_range(range.clone()).await else {
+            return;
+        };
+        while let Ok(Some(item)) = list.next().await {
+            let key = Some((item.resource, item.number));
+            assert!(range.after < key, "{key:?} is listed after {:?}", range.after);
+            range.after = key;
+            actor.note("listed");
+        }
     }
 }
 

@@ -146,7 +146,7 @@ pub async fn details(
 ) -> Result<Json<Details>, Problem> {
     let (reader, name) = (Reader::new(&entrance), Resource::new(&name.resource)?);
     let (partition, row) = (name.partition(entrance.partitions()), reader.row(&name).await?);
-    let of_lock = |items: Vec<Listed>| {
+    let of_lock = |(items, _): (Vec<Listed>, bool)| {
         let items = items.into_iter().filter(|item| item.resource == name);
         items.map(|item| item.holder.into()).collect()
     };
@@ -217,7 +217,7 @@ impl<'a> Reader<'a> {
     ) -> Result<Sample, RequestError> {
         let mut sample = Sample::default();
         for _ in 0..WEB_LIST_PARTS_MAX {
-            let items = self.part(partition, range.clone()).await?;
+            let (items, is_last) = self.part(partition, range.clone()).await?;
             let is_hidden = |item: &Listed| item.resource.is_hidden_from(&range.prefix);
             let locks = items.chunk_by(|a, b| a.resource == b.resource);
             let locks = locks.filter(|items| !is_hidden(&items[0]));
@@ -228,7 +228,7 @@ impl<'a> Reader<'a> {
                 ))
             };
             sample.locks.extend(locks.filter_map(found));
-            sample.has_more = !items.is_empty();
+            sample.has_more = !is_last && !items.is_empty();
             if !sample.has_more || sample.locks.len() > count {
                 break;
             }
@@ -241,9 +241,10 @@ impl<'a> Reader<'a> {
         Ok(sample)
     }
 
-    async fn part(&self, partition: PartitionId, range: ListRange) -> Result<Vec<Listed>, RequestError> {
+    /// The next items, and whether they are the last ones.
+    async fn part(&self, partition: PartitionId, range: ListRange) -> Result<(Vec<Listed>, bool), RequestError> {
         match self.query(Query::List { partition, range }).await? {
-            Outcome::Listed { items, .. } => Ok(items),
+            Outcome::Listed { items, is_last, .. } => Ok((items, is_last)),
             _ => Err(RequestError::Unknown("the reply of the leader is not a list")),
         }
     }

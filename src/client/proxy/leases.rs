@@ -28,13 +28,14 @@ mod records;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::Proxy;
-use crate::client::ClientError;
+use crate::client::{ClientError, List};
 use crate::limits;
 use crate::lock::{Acquire, Command, HoldId, ListRange, Listed, Outcome, Request};
 use crate::types::{AcquisitionId, FencingToken, Info, Owner, PartitionId, Resource, SESSION_PREFIX, check_ttl};
@@ -266,50 +267,43 @@ impl Proxy {
         Ok(matches!(self.command(command).await?, Outcome::Extended { .. }))
     }
 
-    /// All leases, but not many more than `count_max`.
+    /// All leases, but at most one more than `count_max`.
     pub async fn leases(&self, count_max: usize) -> Result<Vec<LeaseId>, ClientError> {
-        let mut leases = Vec::new();
-        for partition in (0..self.partitions).map(PartitionId) {
-            let select = |item: Listed| {
-                let id = LeaseId::of_session(item.resource.as_str())?;
-                (self.home(id) == partition && !item.holder.is_lost).then_some(id)
-            };
-            self.scan(
-                partition,
-                self.sessions_prefix(partition),
-                select,
-                (&mut leases, count_max),
-            )
-            .await?;
-        }
-        Ok(leases)
+        let partitions = (0..self.partitions).map(PartitionId);
+        let list = self.list(partitions, |partition| self.sessions_prefix(partition));
+        let select = |item: Listed| {
+            let id = LeaseId::of_session(item.resource.as_str())?;
+            (self.home(id) == item.resource.partition(self.partitions) && !item.holder.is_lost).then_some(id)
+        };
+        scan(list, select, count_max).await
     }
 
-    /// The holds of a lease, but not many more than `count_max`. This reads all locks of its partitions.
+    /// The holds of a lease, but at most one more than `count_max`. This reads all locks of its partitions.
     pub async fn holds(
         &self,
         id: LeaseId,
         lease: &LeaseStatus,
         count_max: usize,
     ) -> Result<Vec<(Resource, FencingToken)>, ClientError> {
-        let (mut holds, mut sessions) = (Vec::new(), self.links(id, lease.home).await?.unwrap_or_default().ready);
+        let mut sessions = self.links(id, lease.home).await?.unwrap_or_default().ready;
         sessions.push(lease.home);
-        for Session { partition, .. } in sessions {
-            let owner = self.lock_owner(id, partition);
-            let select = |item: Listed| {
-                let is_own = item.holder.owner.as_bytes() == owner.as_bytes()
-                    && !item.resource.as_str().starts_with(SESSION_PREFIX);
-                is_own.then_some((item.resource, item.holder.fencing_token))
-            };
-            self.scan(partition, String::new(), select, (&mut holds, count_max))
-                .await?;
-        }
-        Ok(holds)
+        let owners = sessions
+            .iter()
+            .map(|session| (session.partition, self.lock_owner(id, session.partition)));
+        let owners = BTreeMap::from_iter(owners);
+        let list = self.list(owners.keys().copied(), |_| String::new());
+        let select = |item: Listed| {
+            let owner = owners.get(&item.resource.partition(self.partitions))?;
+            let is_own =
+                item.holder.owner.as_bytes() == owner.as_bytes() && !item.resource.as_str().starts_with(SESSION_PREFIX);
+            is_own.then_some((item.resource, item.holder.fencing_token))
+        };
+        scan(list, select, count_max).await
     }
 
     /// The links of `home`. `None` if it has ended, because its links have ended with it.
     async fn links(&self, id: LeaseId, home: Session) -> Result<Option<Links>, ClientError> {
-        let (mut links, mut found) = (Links::default(), Vec::new());
+        let mut links = Links::default();
         if self.partitions == 1 {
             return Ok(Some(links));
         }
@@ -317,10 +311,8 @@ impl Proxy {
             let partition = PartitionId(link.resource.as_str().rsplit_once('/')?.1.parse().ok()?);
             Some((partition, decode_link(&link.holder.info)))
         };
-        let prefix = format!("{}/", self.session(id, home.partition));
-        self.scan(home.partition, prefix, select, (&mut found, self.partitions as usize))
-            .await?;
-        for (partition, token) in found {
+        let list = self.list([home.partition], |home| format!("{}/", self.session(id, home)));
+        for (partition, token) in scan(list, select, self.partitions as usize).await? {
             match token {
                 Some(token) => links.ready.push(Session { partition, token }),
                 None => links.unready.push(partition),
@@ -383,25 +375,14 @@ impl Proxy {
         self.command(Command::Unlock { resource, owner, hold }).await.map(drop)
     }
 
-    /// Adds the selected holds of one partition to `found`, until that has more than `count_max` items.
-    async fn scan<T>(
-        &self,
-        partition: PartitionId,
-        prefix: String,
-        select: impl Fn(Listed) -> Option<T>,
-        (found, count_max): (&mut Vec<T>, usize),
-    ) -> Result<(), ClientError> {
-        let range = ListRange {
-            prefix,
+    /// The holds in some partitions, with a prefix for each partition.
+    fn list(&self, partitions: impl IntoIterator<Item = PartitionId>, prefix: impl Fn(PartitionId) -> String) -> List {
+        let range = |partition| ListRange {
+            prefix: prefix(partition),
             ..ListRange::default()
         };
-        let mut list = self.client.list_partition(range, partition);
-        while found.len() <= count_max
-            && let Some(item) = list.next().await?
-        {
-            found.extend(select(item));
-        }
-        Ok(())
+        let ranges = partitions.into_iter().map(|partition| (partition, range(partition)));
+        List::of_partitions(&self.client, ranges.collect())
     }
 
     async fn command(&self, command: Command) -> Result<Outcome, ClientError> {
@@ -425,6 +406,21 @@ impl Proxy {
     fn home(&self, id: LeaseId) -> PartitionId {
         PartitionId(u32::try_from(id.0 % u64::from(self.partitions)).expect("below a u32"))
     }
+}
+
+/// The selected items of a list, but at most one more than `count_max`.
+async fn scan<T>(
+    mut list: List,
+    select: impl Fn(Listed) -> Option<T>,
+    count_max: usize,
+) -> Result<Vec<T>, ClientError> {
+    let mut found = Vec::new();
+    while found.len() <= count_max
+        && let Some(item) = list.next().await?
+    {
+        found.extend(select(item));
+    }
+    Ok(found)
 }
 
 /// Sends the requests of one lease to its partitions, a limited number at a time. The results are in any order.

@@ -50,6 +50,8 @@ impl Table {
                 Outcome::Listed {
                     items,
                     partitions: None,
+                    // `bytes` includes the first item that had no room.
+                    is_last: bytes <= limits::LIST_BYTES_MAX,
                 }
             }
         }

@@ -220,6 +220,10 @@ fn a_request_that_keeps_too_many_holds_alive_is_refused() {
 #[test]
 fn a_list_with_too_many_partitions_is_refused() {
     let (items, partitions) = (Vec::new(), Some(limits::PARTITIONS_MAX + 1));
-    let result = outcome_from_reply(&outcome_to_reply(&Outcome::Listed { items, partitions }));
+    let result = outcome_from_reply(&outcome_to_reply(&Outcome::Listed {
+        items,
+        partitions,
+        is_last: true,
+    }));
     assert!(matches!(result, Err(DecodeError::OverLimit { .. })), "{result:?}");
 }

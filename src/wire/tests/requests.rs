@@ -201,6 +201,7 @@ pub fn outcome() -> impl Strategy<Value = Outcome> {
             7 => Outcome::Paused { ends_in_ms: count },
             8 => Outcome::Listed {
                 items: listed,
+                is_last: count % 2 == 0,
                 partitions: [None, Some(1), Some(crate::limits::PARTITIONS_MAX)][slot as usize % 3],
             },
             9 => Outcome::KeptAlive {
