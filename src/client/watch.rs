@@ -184,13 +184,14 @@ impl Client {
     /// events after the position any more, the first call of [`Watch::next`] returns [`ClientError::Compacted`].
     ///
     /// # Errors
-    /// [`ClientError`] if no node replies, and [`ClientError::Compacted`] if the position is for other partitions.
+    /// [`ClientError`] if the cluster does not reply within the timeout.
+    /// [`ClientError::Compacted`] if the position is for other partitions.
     /// Use a position only with the prefix or the lock that it came from; other mistakes are not noticed.
     pub async fn watch_after(&self, target: impl Into<WatchTarget>, position: &Position) -> Result<Watch, ClientError> {
         let (target, (cluster, mut partitions)) = (target.into(), self.cluster_and_partitions(None).await?);
         if cluster != position.cluster && !position.fits(&target, partitions) {
-            // The status may be from an old node after a restore. A new watch gets the cluster from the leaders.
-            let cluster = self.watch(target.clone()).await?.position().cluster;
+            // The status may be from an old node after a restore. So ask the leader of the first partition.
+            let cluster = self.watch_partitions(target.clone(), 1).await?.position().cluster;
             (_, partitions) = self.cluster_and_partitions(Some(cluster)).await?;
         }
         match position.fits(&target, partitions) {
@@ -232,8 +233,7 @@ impl Client {
         }
     }
 
-    /// Starts a watch for a node, which knows the number of partitions.
-    #[cfg(feature = "node")]
+    /// Starts a watch for this number of partitions, without a status request.
     pub(super) async fn watch_partitions(&self, target: WatchTarget, partitions: u32) -> Result<Watch, ClientError> {
         let mut watch = Watch::new(self, target, partitions, &Position::default());
         while watch.after.values().any(Option::is_none) {
