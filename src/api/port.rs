@@ -46,6 +46,8 @@ pub struct Port {
     pub places: Arc<Semaphore>,
     /// One permit for each waiting request of the REST watches.
     pub watched: Arc<Semaphore>,
+    /// One permit for each request of the lists that the proxies read.
+    pub list_permits: Arc<Semaphore>,
     refusals: RareWarning,
 }
 
@@ -70,6 +72,7 @@ impl Port {
             proxies: AtomicU64::default(),
             places: Arc::new(Semaphore::new(limits::PLACES_KEPT_MAX)),
             watched: Arc::new(Semaphore::new(limits::WATCHED_PARTITIONS_MAX)),
+            list_permits: Arc::new(Semaphore::new(limits::LIST_REQUESTS_MAX)),
             refusals: RareWarning::default(),
         }
     }

@@ -20,7 +20,7 @@ use std::time::Duration;
 use guarded::Guarded;
 use rand::RngExt;
 use rand::rngs::StdRng;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore};
 
 use super::cluster_choice::{ClusterChoice, Reasons};
 use super::endpoint::Endpoint;
@@ -31,6 +31,7 @@ use super::{Caller, ClientError, LockAllBuilder, LockBuilder};
 use crate::admin::Administrator;
 use crate::clock::Clock;
 use crate::env::{self, Spawn};
+use crate::limits::LIST_REQUESTS_MAX;
 use crate::lock::{Command, Outcome, Request};
 use crate::status::NodeStatus;
 use crate::types::{AcquisitionId, ClusterId, Owner, Resource};
@@ -91,11 +92,19 @@ struct Core {
     refresh_timer: RefreshTimer,
     renewals: Renewals,
     guarded: Guarded,
+    /// See [`LIST_REQUESTS_MAX`].
+    list_permits: Arc<Semaphore>,
     rng: Mutex<StdRng>,
 }
 
 impl Core {
-    fn new(env: ClientEnv, endpoints: Vec<Endpoint>, configured: Option<String>, rng: StdRng) -> Arc<Self> {
+    fn new(
+        env: ClientEnv,
+        endpoints: Vec<Endpoint>,
+        configured: Option<String>,
+        rng: StdRng,
+        list_permits: Arc<Semaphore>,
+    ) -> Arc<Self> {
         let caller = Arc::clone(&env.caller);
         let core = Arc::new(Self {
             router: Mutex::new(Router::new(endpoints.clone())),
@@ -108,6 +117,7 @@ impl Core {
             founding: Mutex::default(),
             renewals: Renewals::default(),
             guarded: Guarded::default(),
+            list_permits,
             rng: Mutex::new(rng),
         });
         caller.on_forced_release(Arc::<Self>::downgrade(&core));
@@ -175,9 +185,18 @@ impl Client {
     /// [`ClientError::BadEndpoint`].
     #[doc(hidden)]
     pub fn new(env: ClientEnv, endpoints: impl IntoIterator<Item = impl Into<String>>) -> Result<Self, ClientError> {
+        Self::with_list_permits(env, endpoints, Semaphore::new(LIST_REQUESTS_MAX).into())
+    }
+
+    /// As [`Client::new`], for a node: its clients share one limit for the requests of lists.
+    pub(crate) fn with_list_permits(
+        env: ClientEnv,
+        endpoints: impl IntoIterator<Item = impl Into<String>>,
+        list_permits: Arc<Semaphore>,
+    ) -> Result<Self, ClientError> {
         let endpoints = Endpoint::parse_all(endpoints)?;
         let rng = env::rng(env.seed, "client");
-        let core = Core::new(env, endpoints, None, rng);
+        let core = Core::new(env, endpoints, None, rng, list_permits);
         Ok(Self {
             core,
             timeout: TIMEOUT_DEFAULT,
@@ -193,8 +212,9 @@ impl Client {
         let Core { env, endpoints, .. } = &*self.core;
         let rng = env::rng(env.seed, "client of a named cluster");
         let configured = Some(cluster.to_owned());
+        let list_permits = Semaphore::new(LIST_REQUESTS_MAX).into();
         Self {
-            core: Core::new(env.clone(), endpoints.clone(), configured, rng),
+            core: Core::new(env.clone(), endpoints.clone(), configured, rng, list_permits),
             timeout: self.timeout,
         }
     }

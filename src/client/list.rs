@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use futures_util::{StreamExt, stream};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 
 use super::{Client, ClientError};
-use crate::limits::LIST_REQUESTS_MAX;
 use crate::lock::{ListRange, Listed, Outcome, Query, Request};
 use crate::types::{PartitionId, Resource};
 
@@ -122,20 +122,23 @@ impl List {
 
     /// Requests the next items of each partition that has none left.
     async fn fill(&mut self) -> Result<(), ClientError> {
-        if self.to_ask.is_empty() {
-            return Ok(());
-        }
         let client = &self.client.clone();
-        let mut replies = stream::iter(self.to_ask.clone())
-            .map(|(partition, range)| async move { (partition, request(client, partition, range).await) })
-            .buffer_unordered(LIST_REQUESTS_MAX);
-        while let Some((partition, reply)) = replies.next().await {
+        let (mut unasked, mut requests) = (self.to_ask.clone(), FuturesUnordered::new());
+        while !self.to_ask.is_empty() {
+            // One request needs no permit. So lists that wait for a partition without a leader cannot stop this one.
+            while let permit = client.list_permit()
+                && (permit.is_some() || requests.is_empty())
+                && let Some((partition, range)) = unasked.pop_first()
+            {
+                requests.push(async move {
+                    let _permit = permit;
+                    (partition, request(client, partition, range).await)
+                });
+            }
+            let (partition, reply) = requests.next().await.expect("a partition was asked");
             if matches!(reply, Err(ClientError::NoLeader { .. })) && partition != FIRST {
-                // A restore may have removed the partition.
-                let client = client.with_timeout(client.timeout() / CHECK_TIMEOUT_DIVISOR);
-                if let Ok((_, partitions)) = request(&client, FIRST, self.to_ask[&partition].clone()).await {
-                    self.check_partitions(partitions)?;
-                }
+                requests.clear();
+                self.check_restore(self.to_ask[&partition].clone()).await?;
             }
             let (part, partitions) = reply?;
             self.check_partitions(partitions)?;
@@ -143,6 +146,15 @@ impl List {
             self.put(partition, part);
         }
         Ok(())
+    }
+
+    /// A partition without a leader may have been removed by a restore. The first partition knows that.
+    async fn check_restore(&mut self, range: ListRange) -> Result<(), ClientError> {
+        let client = self.client.with_timeout(self.client.timeout() / CHECK_TIMEOUT_DIVISOR);
+        match request(&client, FIRST, range).await {
+            Ok((_, partitions)) => self.check_partitions(partitions),
+            Err(_) => Ok(()),
+        }
     }
 
     /// Compares the number of partitions in a reply with that in the first reply.

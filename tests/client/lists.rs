@@ -1,5 +1,6 @@
 //! Lists of many partitions: their order, their requests, and errors in the middle.
 
+use futures_util::FutureExt;
 use kapu::client::{ClientError, List};
 use kapu::clock::Clock;
 use kapu::limits::LIST_REQUESTS_MAX;
@@ -80,5 +81,19 @@ fn a_list_keeps_its_timeout_while_nodes_hang() {
         assert!(world.now() - start <= ms(1000));
         assert!(client.list("").await.is_err());
         assert!(world.now() - start <= ms(2000));
+    });
+}
+
+/// Symptom: a thousand lists put 64,000 requests before a renewal, and its holder lost the lock.
+#[test]
+fn lists_share_the_limit_of_requests_but_none_waits_for_another() {
+    let (mut executor, cluster, client, names) = with_locks(2 * LIST_REQUESTS_MAX, 50);
+    executor.block_on(async move {
+        let (mut first, second) = (client.list("").await.unwrap(), client.list("").await.unwrap());
+        cluster.lock().attempts.clear();
+        let (mut stuck, mut other) = (Box::pin(first.next()), Box::pin(read(second)));
+        assert!((&mut stuck).now_or_never().is_none() && (&mut other).now_or_never().is_none());
+        assert_eq!(cluster.lock().attempts.len(), LIST_REQUESTS_MAX + 1);
+        assert_eq!(other.await, names);
     });
 }

@@ -138,3 +138,26 @@ async fn open_watch(address: std::net::SocketAddr, selection: &str) -> (String, 
     stream.read_exact(&mut head).await.unwrap();
     (String::from_utf8_lossy(&head[9..]).into_owned(), stream)
 }
+
+#[tokio::test]
+async fn the_lists_of_all_connections_share_one_limit_of_requests() {
+    let (mut served, mut connections, mut unanswered) = (start_with(1000).await, Vec::new(), Vec::new());
+    for requests in [crate::limits::LIST_REQUESTS_MAX, 1] {
+        let mut connection = TcpStream::connect(served.address).await.unwrap();
+        connection
+            .write_all(b"GET /v1/locks HTTP/1.1\r\nhost: localhost\r\n\r\n")
+            .await
+            .unwrap();
+        connections.push(connection);
+        let first = Outcome::Listed {
+            items: Vec::new(),
+            partitions: Some(1000),
+            is_last: true,
+        };
+        served.answer(Ok(first)).await;
+        for _ in 0..requests {
+            unanswered.push(served.next().await);
+        }
+        assert!(served.asked.is_empty());
+    }
+}

@@ -1,5 +1,7 @@
 //! Shows the holds and the waiters of locks, and ends a hold by force.
 
+use tokio::sync::SemaphorePermit;
+
 use super::Client;
 use crate::client::{ClientError, List};
 use crate::lock::{Command, Holder, ListRange, Outcome, Query, Request};
@@ -109,5 +111,10 @@ impl Client {
     #[doc(hidden)]
     pub async fn list_range(&self, range: ListRange) -> Result<List, ClientError> {
         List::of_cluster(self, range).await
+    }
+
+    /// Counts a request of a list, until the result is dropped. `None` at the limit.
+    pub(in crate::client) fn list_permit(&self) -> Option<SemaphorePermit<'_>> {
+        self.core.list_permits.try_acquire().ok()
     }
 }

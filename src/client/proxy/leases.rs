@@ -270,12 +270,14 @@ impl Proxy {
     /// All leases, but at most one more than `count_max`.
     pub async fn leases(&self, count_max: usize) -> Result<Vec<LeaseId>, ClientError> {
         let partitions = (0..self.partitions).map(PartitionId);
-        let list = self.list(partitions, |partition| self.sessions_prefix(partition));
+        let prefixes = partitions
+            .map(|partition| (partition, self.sessions_prefix(partition)))
+            .collect();
         let select = |item: Listed| {
             let id = LeaseId::of_session(item.resource.as_str())?;
             (self.home(id) == item.resource.partition(self.partitions) && !item.holder.is_lost).then_some(id)
         };
-        scan(list, select, count_max).await
+        self.scan(prefixes, select, count_max).await
     }
 
     /// The holds of a lease, but at most one more than `count_max`. This reads all locks of its partitions.
@@ -291,14 +293,14 @@ impl Proxy {
             .iter()
             .map(|session| (session.partition, self.lock_owner(id, session.partition)));
         let owners = BTreeMap::from_iter(owners);
-        let list = self.list(owners.keys().copied(), |_| String::new());
+        let prefixes = owners.keys().map(|partition| (*partition, String::new())).collect();
         let select = |item: Listed| {
             let owner = owners.get(&item.resource.partition(self.partitions))?;
             let is_own =
                 item.holder.owner.as_bytes() == owner.as_bytes() && !item.resource.as_str().starts_with(SESSION_PREFIX);
             is_own.then_some((item.resource, item.holder.fencing_token))
         };
-        scan(list, select, count_max).await
+        self.scan(prefixes, select, count_max).await
     }
 
     /// The links of `home`. `None` if it has ended, because its links have ended with it.
@@ -311,8 +313,8 @@ impl Proxy {
             let partition = PartitionId(link.resource.as_str().rsplit_once('/')?.1.parse().ok()?);
             Some((partition, decode_link(&link.holder.info)))
         };
-        let list = self.list([home.partition], |home| format!("{}/", self.session(id, home)));
-        for (partition, token) in scan(list, select, self.partitions as usize).await? {
+        let prefixes = vec![(home.partition, format!("{}/", self.session(id, home.partition)))];
+        for (partition, token) in self.scan(prefixes, select, self.partitions as usize).await? {
             match token {
                 Some(token) => links.ready.push(Session { partition, token }),
                 None => links.unready.push(partition),
@@ -375,14 +377,31 @@ impl Proxy {
         self.command(Command::Unlock { resource, owner, hold }).await.map(drop)
     }
 
-    /// The holds in some partitions, with a prefix for each partition.
-    fn list(&self, partitions: impl IntoIterator<Item = PartitionId>, prefix: impl Fn(PartitionId) -> String) -> List {
-        let range = |partition| ListRange {
-            prefix: prefix(partition),
+    /// The selected holds of some partitions, each with its prefix, but at most one more than `count_max`.
+    async fn scan<T>(
+        &self,
+        prefixes: Vec<(PartitionId, String)>,
+        select: impl Fn(Listed) -> Option<T>,
+        count_max: usize,
+    ) -> Result<Vec<T>, ClientError> {
+        let range = |prefix| ListRange {
+            prefix,
             ..ListRange::default()
         };
-        let ranges = partitions.into_iter().map(|partition| (partition, range(partition)));
-        List::of_partitions(&self.client, ranges.collect())
+        let mut found = Vec::new();
+        // A list keeps one reply of each of its partitions in memory.
+        for prefixes in prefixes.chunks(limits::LIST_REQUESTS_MAX) {
+            let ranges = prefixes
+                .iter()
+                .map(|(partition, prefix)| (*partition, range(prefix.clone())));
+            let mut list = List::of_partitions(&self.client, ranges.collect());
+            while found.len() <= count_max
+                && let Some(item) = list.next().await?
+            {
+                found.extend(select(item));
+            }
+        }
+        Ok(found)
     }
 
     async fn command(&self, command: Command) -> Result<Outcome, ClientError> {
@@ -406,21 +425,6 @@ impl Proxy {
     fn home(&self, id: LeaseId) -> PartitionId {
         PartitionId(u32::try_from(id.0 % u64::from(self.partitions)).expect("below a u32"))
     }
-}
-
-/// The selected items of a list, but at most one more than `count_max`.
-async fn scan<T>(
-    mut list: List,
-    select: impl Fn(Listed) -> Option<T>,
-    count_max: usize,
-) -> Result<Vec<T>, ClientError> {
-    let mut found = Vec::new();
-    while found.len() <= count_max
-        && let Some(item) = list.next().await?
-    {
-        found.extend(select(item));
-    }
-    Ok(found)
 }
 
 /// Sends the requests of one lease to its partitions, a limited number at a time. The results are in any order.
