@@ -389,7 +389,7 @@ def test_a_limit_makes_pages_shorter(follower, name):
     names = [f"{name}/{number}" for number in range(3)]
     for resource in names:
         lock(follower, resource, "a")
-    first = success(follower.get("/v1/locks", prefix=name, limit=2))
+    first = success(follower.get("/v1/locks", prefix=name, limit=2, after=""))
     second = success(follower.get("/v1/locks", prefix=name, limit=1000, after=first["next"]))
     assert [[item["resource"] for item in page["items"]] for page in (first, second)] == [names[:2], names[2:]]
     assert not second.get("next")

@@ -92,7 +92,7 @@ pub struct List {
     /// Lists the waiters and not the holders.
     #[serde(default)]
     waiting: bool,
-    /// The value of `next` in the page before.
+    /// The value of `next` in the page before. Empty or missing for the first page.
     after: Option<String>,
     /// The maximum number of items in the page.
     #[param(minimum = 1, maximum = 1000, default = 1000)]
@@ -126,10 +126,11 @@ pub async fn list(Extension(entrance): Node, Params(params): Params<List>) -> Re
             format!("`limit` is {limit}; give 1 to {PAGE_ITEMS_MAX}, and send `next` as `after` for more items");
         return Err(Problem::new(Kind::InvalidInput, detail));
     }
+    let after = params.after.filter(|after| !after.is_empty());
     let range = ListRange {
         waiters: params.waiting,
         prefix: check_prefix(&params.prefix)?,
-        after: params.after.as_deref().map(decode_after).transpose()?,
+        after: after.as_deref().map(decode_after).transpose()?,
     };
     let (mut list, mut items) = (entrance.proxy().client().list_range(range).await?, Vec::new());
     while items.len() < limit
