@@ -416,8 +416,8 @@ pub const REQUEST_BYTES_MAX: usize = 16 * 1024;
 pub const REPLY_BYTES_MAX: usize = 16 * 1024;
 /// The maximum size of one part of a list, in bytes. The longest item fits.
 pub const LIST_BYTES_MAX: usize = 8 * 1024;
-/// The maximum number of requests in progress for all lists of a client, or for all that a node reads for REST and
-/// etcd. Above it, each list has only one. So lists cannot put a long queue before the renewals.
+/// The lists of a client, or of REST and etcd at a node, share this many permits for requests. A list without a permit
+/// sends one request at a time. With a limit for each list, many lists would put a long queue before the renewals.
 pub const LIST_REQUESTS_MAX: usize = 64;
 /// The maximum size of an encoded membership, in the log and in a status.
 pub const MEMBERSHIP_BYTES_MAX: usize = 64 + NODES_MAX * (ADDRESS_BYTES_MAX + 16);

@@ -92,7 +92,7 @@ impl Entrance {
                 .wrapping_add(port.proxies.fetch_add(1, Ordering::Relaxed)),
         };
         let client_at =
-            |endpoint: &str| Client::with_list_permits(env.clone(), [endpoint], Arc::clone(&port.list_permits));
+            |endpoint: &str| Client::new_sharing_permits(env.clone(), [endpoint], Arc::clone(&port.list_permits));
         // Only errors show the endpoint, and the node may advertise an address that is not a valid one.
         let client = client_at(&port.client_address).or_else(|_| client_at(CLIENT_ADDRESS_DEFAULT));
         Proxy::new(

@@ -46,7 +46,7 @@ pub struct Port {
     pub places: Arc<Semaphore>,
     /// One permit for each waiting request of the REST watches.
     pub watched: Arc<Semaphore>,
-    /// One permit for each request of the lists that the proxies read.
+    /// See [`limits::LIST_REQUESTS_MAX`].
     pub list_permits: Arc<Semaphore>,
     refusals: RareWarning,
 }

@@ -185,11 +185,11 @@ impl Client {
     /// [`ClientError::BadEndpoint`].
     #[doc(hidden)]
     pub fn new(env: ClientEnv, endpoints: impl IntoIterator<Item = impl Into<String>>) -> Result<Self, ClientError> {
-        Self::with_list_permits(env, endpoints, Semaphore::new(LIST_REQUESTS_MAX).into())
+        Self::new_sharing_permits(env, endpoints, Semaphore::new(LIST_REQUESTS_MAX).into())
     }
 
     /// As [`Client::new`], for a node: its clients share one limit for the requests of lists.
-    pub(crate) fn with_list_permits(
+    pub(crate) fn new_sharing_permits(
         env: ClientEnv,
         endpoints: impl IntoIterator<Item = impl Into<String>>,
         list_permits: Arc<Semaphore>,

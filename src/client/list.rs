@@ -104,7 +104,7 @@ impl List {
         self.has_hidden
     }
 
-    /// Removes the first item. No partition may be left to ask.
+    /// Removes the first item. Call `fill` first.
     fn take(&mut self) -> Option<Listed> {
         let ((_, partition), mut part) = self.ready.pop_first()?;
         let item = part.items.pop_front();
@@ -125,7 +125,7 @@ impl List {
         let client = &self.client.clone();
         let (mut unasked, mut requests) = (self.to_ask.clone(), FuturesUnordered::new());
         while !self.to_ask.is_empty() {
-            // One request needs no permit. So lists that wait for a partition without a leader cannot stop this one.
+            // Without a permit, still send one request: other lists may hold them all while they wait for a leader.
             while let permit = client.list_permit()
                 && (permit.is_some() || requests.is_empty())
                 && let Some((partition, range)) = unasked.pop_first()
@@ -183,8 +183,7 @@ async fn request(
             is_last,
         } => {
             range.after = items.last().map(|last| (last.resource.clone(), last.number));
-            // Earlier versions end a list only with an empty part.
-            let (is_last, items) = (is_last || items.is_empty(), items.into());
+            let items = items.into();
             Ok((Part { items, range, is_last }, partitions))
         }
         outcome => Err(ClientError::unexpected(&outcome)),

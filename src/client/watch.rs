@@ -188,11 +188,12 @@ impl Client {
     /// [`ClientError::Compacted`] if the position is for other partitions.
     /// Use a position only with the prefix or the lock that it came from; other mistakes are not noticed.
     pub async fn watch_after(&self, target: impl Into<WatchTarget>, position: &Position) -> Result<Watch, ClientError> {
-        let (target, (cluster, mut partitions)) = (target.into(), self.cluster_and_partitions(None).await?);
-        if cluster != position.cluster && !position.fits(&target, partitions) {
-            // The status may be from an old node after a restore. So ask the leader of the first partition.
-            let cluster = self.watch_partitions(target.clone(), 1).await?.position().cluster;
-            (_, partitions) = self.cluster_and_partitions(Some(cluster)).await?;
+        let target = target.into();
+        let (status_cluster, mut partitions) = self.cluster_and_partitions(None).await?;
+        if status_cluster != position.cluster && !position.fits(&target, partitions) {
+            // The status may be from an old node after a restore.
+            let leader_cluster = self.cluster_of_first_leader(target.clone()).await?;
+            (_, partitions) = self.cluster_and_partitions(Some(leader_cluster)).await?;
         }
         match position.fits(&target, partitions) {
             true => Ok(Watch::new(self, target, partitions, position)),
@@ -231,6 +232,11 @@ impl Client {
             }
             return Ok(watch);
         }
+    }
+
+    /// Asks the leader of partition 0, which every cluster has. With a count of 1, every target is in that partition.
+    async fn cluster_of_first_leader(&self, target: WatchTarget) -> Result<ClusterId, ClientError> {
+        Ok(self.watch_partitions(target, 1).await?.position().cluster)
     }
 
     /// Starts a watch for this number of partitions, without a status request.

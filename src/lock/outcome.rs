@@ -88,7 +88,7 @@ pub enum Outcome {
         items: Vec<Listed>,
         /// The number of partitions of the cluster. `LockHandle::submit` sets it. `None` from earlier versions.
         partitions: Option<u32>,
-        /// Whether no items follow in this partition. Always false from earlier versions.
+        /// Whether no items follow in this partition. Always true without items.
         is_last: bool,
     },
     /// All events up to `next` that the caller asked for, perhaps none.

@@ -370,7 +370,8 @@ fn decode_listed(listed: &pb::Listed) -> Result<Outcome, DecodeError> {
     Ok(Outcome::Listed {
         items: listed.items.iter().map(decode_item).collect::<Result<_, _>>()?,
         partitions: (partitions > 0).then_some(partitions),
-        is_last: listed.is_last,
+        // Earlier versions end a list only with an empty part.
+        is_last: listed.is_last || listed.items.is_empty(),
     })
 }
 

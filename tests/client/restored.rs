@@ -78,7 +78,7 @@ impl Caller for Nodes {
                 Ok(Outcome::Listed {
                     items,
                     partitions,
-                    is_last: partitions.is_some(),
+                    is_last: true,
                 })
             });
         };

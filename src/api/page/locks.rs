@@ -228,7 +228,7 @@ impl<'a> Reader<'a> {
                 ))
             };
             sample.locks.extend(locks.filter_map(found));
-            sample.has_more = !is_last && !items.is_empty();
+            sample.has_more = !is_last;
             if !sample.has_more || sample.locks.len() > count {
                 break;
             }

@@ -1,4 +1,4 @@
-//! Shows the holds and the waiters of locks, and ends a hold by force.
+//! Shows the holds and the waiters of locks, and ends a hold by force. [`List`] reads and merges the partitions.
 
 use tokio::sync::SemaphorePermit;
 

@@ -267,7 +267,7 @@ impl Proxy {
         Ok(matches!(self.command(command).await?, Outcome::Extended { .. }))
     }
 
-    /// All leases, but at most one more than `count_max`.
+    /// All leases. Stops at `count_max + 1`.
     pub async fn leases(&self, count_max: usize) -> Result<Vec<LeaseId>, ClientError> {
         let partitions = (0..self.partitions).map(PartitionId);
         let prefixes = partitions
@@ -280,7 +280,7 @@ impl Proxy {
         self.scan(prefixes, select, count_max).await
     }
 
-    /// The holds of a lease, but at most one more than `count_max`. This reads all locks of its partitions.
+    /// The holds of a lease. Stops at `count_max + 1`. This reads all locks of its partitions.
     pub async fn holds(
         &self,
         id: LeaseId,
@@ -377,7 +377,7 @@ impl Proxy {
         self.command(Command::Unlock { resource, owner, hold }).await.map(drop)
     }
 
-    /// The selected holds of some partitions, each with its prefix, but at most one more than `count_max`.
+    /// The selected holds of some partitions, each with its prefix. Stops at `count_max + 1`.
     async fn scan<T>(
         &self,
         prefixes: Vec<(PartitionId, String)>,
@@ -389,7 +389,7 @@ impl Proxy {
             ..ListRange::default()
         };
         let mut found = Vec::new();
-        // A list keeps one reply of each of its partitions in memory.
+        // A list keeps one reply of each partition in memory. The order does not matter, so read them in groups.
         for prefixes in prefixes.chunks(limits::LIST_REQUESTS_MAX) {
             let ranges = prefixes
                 .iter()

@@ -9,6 +9,7 @@ use crate::lock::{
     WatchRequest, WatchedEvent,
 };
 use crate::types::{Identity, *};
+use crate::wire::{outcome_from_reply, outcome_to_reply};
 
 pub fn resource() -> impl Strategy<Value = Resource> {
     ".{1,80}".prop_map(|name| Resource::new(&name).unwrap())
@@ -200,8 +201,8 @@ pub fn outcome() -> impl Strategy<Value = Outcome> {
             6 => Outcome::Waiting { ahead: count, holder },
             7 => Outcome::Paused { ends_in_ms: count },
             8 => Outcome::Listed {
+                is_last: listed.is_empty() || count % 2 == 0,
                 items: listed,
-                is_last: count % 2 == 0,
                 partitions: [None, Some(1), Some(crate::limits::PARTITIONS_MAX)][slot as usize % 3],
             },
             9 => Outcome::KeptAlive {
@@ -251,4 +252,14 @@ pub fn error() -> impl Strategy<Value = RequestError> {
         Just(RequestError::Stopping),
         Just(RequestError::Unknown("the node does not know the outcome")),
     ]
+}
+
+#[test]
+fn an_empty_part_ends_the_list_of_an_earlier_version() {
+    let empty = |is_last| Outcome::Listed {
+        items: Vec::new(),
+        partitions: None,
+        is_last,
+    };
+    assert_eq!(outcome_from_reply(&outcome_to_reply(&empty(false))), Ok(empty(true)));
 }
