@@ -122,6 +122,9 @@ impl List {
 
     /// Requests the next items of each partition that has none left.
     async fn fill(&mut self) -> Result<(), ClientError> {
+        if self.to_ask.is_empty() {
+            return Ok(());
+        }
         let client = &self.client.clone();
         let (mut unasked, mut requests) = (self.to_ask.clone(), FuturesUnordered::new());
         while !self.to_ask.is_empty() {
