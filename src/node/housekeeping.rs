@@ -11,10 +11,10 @@ use tokio::sync::watch;
 
 use crate::clock::BoxFuture;
 use crate::error::AdminError;
-use crate::map::{ClusterMap, Health, MapCommand, MapNode, plan};
+use crate::map::{ClusterMap, Health, MapCommand, plan};
 use crate::node::NodeHandle;
-use crate::raft::Member;
-use crate::types::{FeatureLevel, NodeId};
+use crate::node::map::founding;
+use crate::types::NodeId;
 
 /// The interval between two checks of the map.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -97,7 +97,8 @@ fn changes(map: &ClusterMap, command: &MapCommand) -> bool {
 /// All changes that the map needs, as far as this node knows. Most of them are usually in the map already.
 fn wanted(node: &NodeHandle, map: &ClusterMap) -> Vec<MapCommand> {
     if !map.is_founded() {
-        return vec![found(node)];
+        let founders = node.0.roster.members();
+        return vec![founding(node.0.gate.cluster(), node.partitions(), &founders)];
     }
     let own = (node.0.config.node_id, node.0.own.clone());
     let said = node.0.roster.reported().into_iter().chain([own]);
@@ -112,24 +113,4 @@ fn wanted(node: &NodeHandle, map: &ClusterMap) -> Vec<MapCommand> {
         .chain(removals)
         .chain((level > map.level && is_settled).then_some(MapCommand::Raise { level }))
         .collect()
-}
-
-/// The command that founds the cluster with the first members of the system partition.
-fn found(node: &NodeHandle) -> MapCommand {
-    let founder = |(id, member): (NodeId, Member)| {
-        let founder = MapNode {
-            peer_address: member.address,
-            priority: member.priority,
-            // A founder may have an older version. Each reports its level afterwards.
-            level: FeatureLevel::LOWEST,
-            ..MapNode::default()
-        };
-        (id, founder)
-    };
-    MapCommand::Found {
-        cluster: node.0.gate.cluster(),
-        predecessor: None,
-        partitions: node.partitions(),
-        nodes: node.0.roster.members().into_iter().map(founder).collect(),
-    }
 }

@@ -17,16 +17,20 @@ use crate::types::{LogTime, NodeId, PartitionId};
 use crate::wire::placement::decode_row;
 use crate::wire::{decode_batch, decode_map_command};
 
-/// The client addresses of the other nodes of the cluster, as far as they are stored in the data directory of `env`.
+/// The client addresses of the other nodes of the cluster. One is empty if the data directory of `env` lacks it.
 ///
 /// # Errors
 /// As [`storage::open()`].
 pub async fn other_members(env: &Env, home: &Home) -> Result<BTreeMap<NodeId, String>, StorageError> {
     let opened = open_for_inspection(env, home)?;
     let map = newest_map(&opened, PartitionId::system(home.partitions));
+    // A founder knows the other founders before it has a map.
+    let members = newest_members(&opened, home.node_id, home.partitions);
     opened.close().await;
-    let others = map?.nodes.into_iter().filter(|(node, _)| *node != home.node_id);
-    Ok(others.map(|(node, known)| (node, known.client_address)).collect())
+    let mut others = BTreeMap::from_iter(members?.members().keys().map(|node| (*node, String::new())));
+    others.extend(map?.nodes.into_iter().map(|(node, known)| (node, known.client_address)));
+    others.remove(&home.node_id);
+    Ok(others)
 }
 
 /// Whether `node` is the only voter of some partition on its storage.

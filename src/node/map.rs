@@ -1,13 +1,15 @@
 //! The cluster map as the state machine of the system partition.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::audit::record;
 use crate::machine::{Answer, NewMachine, Outbox, RestoreError, Row, StateMachine, Ticket};
-use crate::map::{ClusterMap, MapCommand, MapOutcome, Placement};
-use crate::types::{LogTime, PartitionId};
+use crate::map::{ClusterMap, MapCommand, MapNode, MapOutcome, Placement};
+use crate::raft::Member;
+use crate::types::{ClusterId, FeatureLevel, LogTime, NodeId, PartitionId};
 use crate::wire::decode_map_command;
 use crate::wire::placement::{decode_row, encode_rows};
 
@@ -23,6 +25,23 @@ pub fn with_map(machines: NewMachine, system: PartitionId, on_map: OnMap) -> New
             machines(partition)
         }
     })
+}
+
+/// The command that founds the cluster with the first members of the system partition.
+pub fn founding(cluster: ClusterId, partitions: u32, founders: &BTreeMap<NodeId, Member>) -> MapCommand {
+    let node = |founder: &Member| MapNode {
+        peer_address: founder.address.clone(),
+        priority: founder.priority,
+        // A founder may have an older version. Each reports its level afterwards.
+        level: FeatureLevel::LOWEST,
+        ..MapNode::default()
+    };
+    MapCommand::Found {
+        cluster,
+        predecessor: None,
+        partitions,
+        nodes: founders.iter().map(|(id, founder)| (*id, node(founder))).collect(),
+    }
 }
 
 /// Contains the map, and publishes it after each change.
@@ -132,12 +151,9 @@ impl StateMachine for MapMachine {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
     use std::sync::Mutex;
 
     use super::*;
-    use crate::map::MapNode;
-    use crate::types::{ClusterId, NodeId};
     use crate::wire::encode_map_command;
 
     #[test]

@@ -17,8 +17,9 @@ use crate::clock::millis;
 use crate::env::Env;
 use crate::hlc::Hlc;
 use crate::machine::{NewMachine, Recovery};
-use crate::map::{ClusterMap, MapCommand};
-use crate::node::inspect::{LogEnd, newest_map, newest_state, open_for_inspection, open_stopped};
+use crate::map::{ClusterMap, MapCommand, MapOutcome};
+use crate::node::inspect::{LogEnd, newest_map, newest_members, newest_state, open_for_inspection, open_stopped};
+use crate::node::map::founding;
 use crate::raft::{Entry, HardState, Persist};
 use crate::storage::{self, Home, LogWrite, Opened, Purpose, StorageError};
 use crate::types::{ClusterId, NodeId, PartitionId, PersistId};
@@ -30,6 +31,12 @@ pub enum RecoverError {
     /// The data directory does not belong to a cluster.
     #[error("the data directory does not belong to a cluster, so it cannot be recovered")]
     NoCluster,
+    /// The node is not a member of its cluster.
+    #[error(
+        "node {0} was removed from its cluster, or had not finished joining it, so it cannot be recovered. Recover another node. If there is none, \
+         use `kapu restore` with a backup"
+    )]
+    NoMember(NodeId),
     /// The node is not a voter.
     #[error(
         "node {0} is not a voter of partition {1}, so it may lack all locks and fencing tokens of that partition. Recover a node that has all partitions \
@@ -74,8 +81,8 @@ pub async fn recover(
     check_recovery(env, machines).await?;
     let home = stored_home(env)?;
     let cluster = storage::begin_recovery(env)?;
-    let prepare = async |opened: &Opened| {
-        let map = newest_map(opened, PartitionId::system(home.partitions))?;
+    let prepare_all = async |opened: &Opened| {
+        let (map, map_commands) = recovered_map(opened, &home, cluster)?;
         let recovery = Recovery {
             cluster,
             pause,
@@ -83,9 +90,16 @@ pub async fn recover(
             level: map.level,
             wall_ms: millis(env.clock.wall()),
         };
-        prepare_all(opened, &home, machines, map, &recovery).await
+        for partition in (0..home.partitions).map(PartitionId) {
+            let machine = machines(partition);
+            let commands = machine.opening().into_iter().chain(machine.succession(&recovery));
+            // The old placements are in force until the system partition has applied its new entries.
+            prepare(opened, &home, partition, commands.collect(), map.revision).await?;
+        }
+        let system = PartitionId::system(home.partitions);
+        prepare(opened, &home, system, map_commands, map.revision).await
     };
-    rewrite(env, &home, prepare).await?;
+    rewrite(env, &home, prepare_all).await?;
     storage::end_recovery(env, cluster)?;
     Ok(cluster)
 }
@@ -128,11 +142,17 @@ pub async fn check_recovery(env: &Env, machines: &NewMachine) -> Result<(), Reco
 }
 
 fn check_partitions(opened: &Opened, home: &Home, machines: &NewMachine) -> Result<(), RecoverError> {
+    let system = PartitionId::system(home.partitions);
+    let map = newest_map(opened, system)?;
+    // A node leaves the map before it leaves the system partition.
+    if map.has_forgotten(home.node_id) || !LogEnd::read(opened, home.node_id, home.partitions, system)?.is_complete {
+        return Err(RecoverError::NoMember(home.node_id));
+    }
     let mut lacks_some = false;
-    for partition in PartitionId::all(home.partitions) {
+    for partition in (0..home.partitions).map(PartitionId) {
         if !LogEnd::read(opened, home.node_id, home.partitions, partition)?.is_complete {
             lacks_some = true;
-            if partition == PartitionId::system(home.partitions) || machines(partition).opening().is_none() {
+            if machines(partition).opening().is_none() {
                 return Err(RecoverError::NoVoter(home.node_id, partition));
             }
         }
@@ -145,35 +165,25 @@ fn check_partitions(opened: &Opened, home: &Home, machines: &NewMachine) -> Resu
     Ok(())
 }
 
-async fn prepare_all(
-    opened: &Opened,
-    home: &Home,
-    machines: &NewMachine,
-    mut map: ClusterMap,
-    recovery: &Recovery,
-) -> Result<(), RecoverError> {
-    let system = PartitionId::system(home.partitions);
-    // The old placements are in force until the system partition has applied its new entries.
-    map.apply(&MapCommand::Recover {
-        id: home.node_id,
-        cluster: recovery.cluster,
-    });
-    let revision = map.revision;
-    for partition in PartitionId::all(home.partitions) {
-        let commands = if partition == system {
-            let (id, cluster) = (home.node_id, recovery.cluster);
-            vec![encode_map_command(&MapCommand::Recover { id, cluster })]
-        } else {
-            let machine = machines(partition);
-            machine
-                .opening()
-                .into_iter()
-                .chain(machine.succession(recovery))
-                .collect()
-        };
-        prepare(opened, home, partition, commands, revision).await?;
+/// The map of the new cluster, and the commands that lead to it from the end of the log.
+fn recovered_map(opened: &Opened, home: &Home, cluster: ClusterId) -> Result<(ClusterMap, Vec<Bytes>), StorageError> {
+    let id = home.node_id;
+    let mut map = newest_map(opened, PartitionId::system(home.partitions))?;
+    let mut commands = Vec::new();
+    // A founder may have failed before it got the first map. The new cluster must still know the old one and its nodes.
+    if !map.is_founded() {
+        let founders = newest_members(opened, id, home.partitions)?;
+        commands.push(founding(home.cluster_id, home.partitions, founders.members()));
     }
-    Ok(())
+    commands.push(MapCommand::Recover { id, cluster });
+    for command in &commands {
+        assert_eq!(
+            map.apply(command),
+            MapOutcome::Done,
+            "the node was checked to be a member"
+        );
+    }
+    Ok((map, commands.iter().map(encode_map_command).collect()))
 }
 
 /// Appends an entry that makes this node the only voter of `partition`, and an entry with `commands`.

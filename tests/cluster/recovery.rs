@@ -103,6 +103,56 @@ async fn each_recovery_skips_tokens() {
     }
 }
 
+/// Symptom: a recovered node did not notice that the old cluster ran, and refused its own `--peers` at the next start.
+/// Cause: it had failed before it got the first cluster map, and the empty map refused the command of the recovery.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_never_got_the_cluster_map_knows_the_old_cluster_after_a_recovery() {
+    let (mut cluster, last) = (Cluster::planned(3, 1), NodeId(3));
+    // Without an election, no node creates the map.
+    for id in cluster.ids() {
+        cluster.start_node_with(id, &["--election-timeout", "60s"]);
+    }
+    until("the cluster is founded", async || {
+        cluster.check_running();
+        let is_member = |id| cluster.log(id).contains("this node belongs to a cluster");
+        cluster.ids().into_iter().all(is_member).then_some(())
+    })
+    .await;
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    let output = recover(&cluster, last, &["--yes"]).await;
+    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+
+    cluster.start_node(last);
+    until("the new cluster has a map", async || {
+        let view = cluster.view().await;
+        view.statuses().any(|status| status.map_revision > 0).then_some(())
+    })
+    .await;
+    cluster.kill(last);
+    cluster.start_node(last);
+    cluster.ready().await;
+
+    cluster.start_node(NodeId(1));
+    until("the recovered node reports the old one", async || {
+        cluster.log(last).contains("may grant the same locks").then_some(())
+    })
+    .await;
+    let words = stderr(&output);
+    assert!(words.contains("cannot check whether node 2 runs"), "{words}");
+}
+
+/// Symptom: the error advised `--first-token`, which did not help.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_node_is_not_recovered() {
+    let mut cluster = Cluster::start_with(3, 1).await;
+    cluster.remove(NodeId(3)).await;
+    cluster.kill(NodeId(1));
+    cluster.kill(NodeId(2));
+    let output = recover(&cluster, NodeId(3), &["--yes", "--first-token=7000"]).await;
+    let (code, words) = (output.status.code(), stderr(&output));
+    assert!(code == Some(1) && words.contains("node 3 was removed"), "{words}");
+}
+
 /// Symptom: `LeaseTimeToLive` showed the lease of etcd with its locks, so its client believed that it still led.
 #[tokio::test]
 async fn a_recovery_ends_the_leases_of_etcd() {
