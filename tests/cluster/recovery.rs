@@ -144,13 +144,13 @@ async fn a_node_that_never_got_the_cluster_map_knows_the_old_cluster_after_a_rec
 /// Symptom: the error advised `--first-token`, which did not help.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_node_is_not_recovered() {
-    let mut cluster = Cluster::start_with(3, 1).await;
-    cluster.remove(NodeId(3)).await;
+    // A majority of two nodes is both, so the removal is in the log of the removed one.
+    let mut cluster = Cluster::start_with(2, 1).await;
+    cluster.remove(NodeId(2)).await;
     cluster.kill(NodeId(1));
-    cluster.kill(NodeId(2));
-    let output = recover(&cluster, NodeId(3), &["--yes", "--first-token=7000"]).await;
+    let output = recover(&cluster, NodeId(2), &["--yes", "--first-token=7000"]).await;
     let (code, words) = (output.status.code(), stderr(&output));
-    assert!(code == Some(1) && words.contains("node 3 was removed"), "{words}");
+    assert!(code == Some(1) && words.contains("node 2 was removed"), "{words}");
 }
 
 /// Symptom: `LeaseTimeToLive` showed the lease of etcd with its locks, so its client believed that it still led.
