@@ -21,7 +21,7 @@ use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
 use crate::error::CallError;
 use crate::limits::CONNECT_TIMEOUT;
-use crate::node::NodeHandle;
+use crate::node::{NodeAddresses, NodeHandle};
 use crate::security::Credentials;
 use crate::status::{NodeStatus, Topic};
 use crate::types::{ClusterId, NodeId};
@@ -37,8 +37,7 @@ const MAP_CHECK_EVERY: Duration = Duration::from_millis(10);
 pub struct OldCluster<'a> {
     pub name: &'a str,
     pub id: ClusterId,
-    /// The client addresses; empty if one is not known.
-    pub nodes: BTreeMap<NodeId, String>,
+    pub nodes: BTreeMap<NodeId, NodeAddresses>,
     /// The data directory of the new cluster.
     pub data_dir: &'a Path,
     /// What to do if one of its nodes runs.
@@ -48,18 +47,17 @@ pub struct OldCluster<'a> {
 impl OldCluster<'_> {
     /// After a first recovery, only the file has the addresses of the lost nodes.
     fn addresses(&self) -> BTreeSet<String> {
-        let known = self.nodes.values().filter(|address| !address.is_empty());
+        let known = self
+            .nodes
+            .values()
+            .map(|node| &node.client)
+            .filter(|address| !address.is_empty());
         known.cloned().chain(remembered(self.data_dir).into_keys()).collect()
     }
 
     /// Checks that no rival runs at the addresses of its nodes.
     pub async fn check_stopped(&self, credentials: Credentials) -> Result<(), Failure> {
-        // The client addresses are written to the cluster map shortly after the cluster is founded.
-        for (node, _) in self.nodes.iter().filter(|(_, address)| address.is_empty()) {
-            note(format_args!(
-                "cannot check whether node {node} runs: its address is not known"
-            ));
-        }
+        self.check_peer_ports().await?;
         let addresses = Vec::from_iter(self.addresses());
         if addresses.is_empty() {
             return Ok(());
@@ -84,6 +82,25 @@ impl OldCluster<'_> {
             if let Some(why) = why {
                 return Err(Failure::new(Exit::No, format_args!("nothing was changed: {why}")));
             }
+        }
+        Ok(())
+    }
+
+    /// Checks the nodes whose client address is not known, so that they cannot be asked for their status.
+    async fn check_peer_ports(&self) -> Result<(), Failure> {
+        for (id, NodeAddresses { peer, .. }) in self.nodes.iter().filter(|(_, node)| node.client.is_empty()) {
+            if accepts_connections(peer).await {
+                let why = format!(
+                    "nothing was changed: a process runs at {peer}, the peer address of node {id}. If that node was already recovered or restored, \
+                     join it with an empty data directory. {}",
+                    self.advice
+                );
+                return Err(Failure::new(Exit::No, why));
+            }
+            note(format_args!(
+                "node {id} does not reply at {peer}. Make sure that it is not recovered or restored too: the new cluster cannot check that, \
+                 because the client address of node {id} is not known"
+            ));
         }
         Ok(())
     }

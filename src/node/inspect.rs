@@ -17,18 +17,34 @@ use crate::types::{LogTime, NodeId, PartitionId};
 use crate::wire::placement::decode_row;
 use crate::wire::{decode_batch, decode_map_command};
 
-/// The client addresses of the other nodes of the cluster. One is empty if the data directory of `env` lacks it.
+/// Where a node listens.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeAddresses {
+    /// Empty if it is not known: the cluster map gets it shortly after the cluster is founded.
+    pub client: String,
+    /// Where other nodes reach it.
+    pub peer: String,
+}
+
+/// The other nodes of the cluster, as far as they are stored in the data directory of `env`.
 ///
 /// # Errors
 /// As [`storage::open()`].
-pub async fn other_members(env: &Env, home: &Home) -> Result<BTreeMap<NodeId, String>, StorageError> {
+pub async fn other_members(env: &Env, home: &Home) -> Result<BTreeMap<NodeId, NodeAddresses>, StorageError> {
     let opened = open_for_inspection(env, home)?;
     let map = newest_map(&opened, PartitionId::system(home.partitions));
     // A founder knows the other founders before it has a map.
     let members = newest_members(&opened, home.node_id, home.partitions);
     opened.close().await;
-    let mut others = BTreeMap::from_iter(members?.members().keys().map(|node| (*node, String::new())));
-    others.extend(map?.nodes.into_iter().map(|(node, known)| (node, known.client_address)));
+    let mut others = BTreeMap::new();
+    for (id, member) in members?.members() {
+        let (client, peer) = (String::new(), member.address.clone());
+        others.insert(*id, NodeAddresses { client, peer });
+    }
+    for (id, node) in map?.nodes {
+        let (client, peer) = (node.client_address, node.peer_address);
+        others.insert(id, NodeAddresses { client, peer });
+    }
     others.remove(&home.node_id);
     Ok(others)
 }

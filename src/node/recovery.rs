@@ -145,7 +145,8 @@ fn check_partitions(opened: &Opened, home: &Home, machines: &NewMachine) -> Resu
     let system = PartitionId::system(home.partitions);
     let map = newest_map(opened, system)?;
     // A node leaves the map before it leaves the system partition.
-    if map.has_forgotten(home.node_id) || !LogEnd::read(opened, home.node_id, home.partitions, system)?.is_complete {
+    let has_left = map.is_founded() && !map.nodes.contains_key(&home.node_id);
+    if has_left || !LogEnd::read(opened, home.node_id, home.partitions, system)?.is_complete {
         return Err(RecoverError::NoMember(home.node_id));
     }
     let mut lacks_some = false;

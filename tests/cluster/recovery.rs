@@ -118,7 +118,15 @@ async fn a_node_that_never_got_the_cluster_map_knows_the_old_cluster_after_a_rec
         cluster.ids().into_iter().all(is_member).then_some(())
     })
     .await;
-    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    cluster.kill(last);
+    cluster.kill(NodeId(1));
+    let output = recover(&cluster, last, &["--yes"]).await;
+    let (code, words) = (output.status.code(), stderr(&output));
+    assert!(
+        code == Some(1) && words.contains("the peer address of node 2"),
+        "{words}"
+    );
+    cluster.kill(NodeId(2));
     let output = recover(&cluster, last, &["--yes"]).await;
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
 
@@ -137,8 +145,6 @@ async fn a_node_that_never_got_the_cluster_map_knows_the_old_cluster_after_a_rec
         cluster.log(last).contains("may grant the same locks").then_some(())
     })
     .await;
-    let words = stderr(&output);
-    assert!(words.contains("cannot check whether node 2 runs"), "{words}");
 }
 
 /// Symptom: the error advised `--first-token`, which did not help.
