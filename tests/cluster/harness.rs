@@ -18,8 +18,8 @@ use crate::process::{Process, kapu, run, stderr, until};
 
 /// Number of partitions of the clusters in these tests.
 pub const PARTITIONS: u32 = 4;
-/// Timeout for the status of one node.
-const ASK: Duration = Duration::from_secs(1);
+/// Timeout for the status of one node. With the most partitions, a debug build needs 0.6 s on an idle machine.
+const ASK: Duration = Duration::from_secs(2);
 /// Timeout for a change of members.
 const CHANGE: &str = "60s";
 
