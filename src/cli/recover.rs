@@ -16,7 +16,8 @@ use crate::env::Env;
 use crate::limits;
 use crate::network::GrpcNetwork;
 use crate::node::{
-    RecoverError, check_recovery, last_entries, longest_grant, lost_commits, other_members, recover, stored_home,
+    RecoverError, check_member, check_recovery, last_entries, longest_grant, lost_commits, other_members, recover,
+    stored_home,
 };
 use crate::raft::Position;
 use crate::security::Credentials;
@@ -63,6 +64,8 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     }
     let env = seams::node_env(GrpcNetwork::default(), &args.data_dir)?;
     let home = stored_home(&env).map_err(refuse)?;
+    // Before any advice to stop the other nodes.
+    check_member(&env, &home).await.map_err(refuse)?;
     let others = other_members(&env, &home).await.map_err(refuse)?;
     let old = OldCluster {
         name: &home.cluster,

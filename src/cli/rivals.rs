@@ -19,12 +19,14 @@ use crate::cli::output::note;
 use crate::cli::warnings::Warnings;
 use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
+use crate::config::NodeConfig;
 use crate::error::CallError;
 use crate::limits::CONNECT_TIMEOUT;
-use crate::node::{NodeAddresses, NodeHandle};
+use crate::node::NodeHandle;
 use crate::security::Credentials;
 use crate::status::{NodeStatus, Topic};
 use crate::types::{ClusterId, NodeId};
+use crate::wire::ONLY_FOR_PEERS;
 
 /// The file in the new data directory with the addresses.
 const OLD_NODES: &str = "old-nodes";
@@ -37,7 +39,8 @@ const MAP_CHECK_EVERY: Duration = Duration::from_millis(10);
 pub struct OldCluster<'a> {
     pub name: &'a str,
     pub id: ClusterId,
-    pub nodes: BTreeMap<NodeId, NodeAddresses>,
+    /// The client address of each node. If that is not known, its peer address.
+    pub nodes: BTreeMap<NodeId, String>,
     /// The data directory of the new cluster.
     pub data_dir: &'a Path,
     /// What to do if one of its nodes runs.
@@ -47,17 +50,12 @@ pub struct OldCluster<'a> {
 impl OldCluster<'_> {
     /// After a first recovery, only the file has the addresses of the lost nodes.
     fn addresses(&self) -> BTreeSet<String> {
-        let known = self
-            .nodes
-            .values()
-            .map(|node| &node.client)
-            .filter(|address| !address.is_empty());
+        let known = self.nodes.values().filter(|address| !address.is_empty());
         known.cloned().chain(remembered(self.data_dir).into_keys()).collect()
     }
 
     /// Checks that no rival runs at the addresses of its nodes.
     pub async fn check_stopped(&self, credentials: Credentials) -> Result<(), Failure> {
-        self.check_peer_ports().await?;
         let addresses = Vec::from_iter(self.addresses());
         if addresses.is_empty() {
             return Ok(());
@@ -86,29 +84,19 @@ impl OldCluster<'_> {
         Ok(())
     }
 
-    /// Checks the nodes whose client address is not known, so that they cannot be asked for their status.
-    async fn check_peer_ports(&self) -> Result<(), Failure> {
-        for (id, NodeAddresses { peer, .. }) in self.nodes.iter().filter(|(_, node)| node.client.is_empty()) {
-            if accepts_connections(peer).await {
-                let why = format!(
-                    "nothing was changed: a process runs at {peer}, the peer address of node {id}. If that node was already recovered or restored, \
-                     join it with an empty data directory. {}",
-                    self.advice
-                );
-                return Err(Failure::new(Exit::No, why));
-            }
-            note(format_args!(
-                "node {id} does not reply at {peer}. Make sure that it is not recovered or restored too: the new cluster cannot check that, \
-                 because the client address of node {id} is not known"
-            ));
-        }
-        Ok(())
-    }
-
     fn describe(&self, address: &str, reply: &Result<NodeStatus, CallError>) -> String {
         let found = match reply {
             Ok(found) => found,
-            Err(error) => return format!("a node runs at {address}, and its cluster is not known: {error}"),
+            Err(error) => {
+                return format!(
+                    "a node runs at {address}, and its cluster is not known: {}. Its log shows the cluster id; that of the old cluster is {}. If that \
+                     node was already recovered or restored, add this machine to its cluster, with an empty data directory and --join. If not, the old \
+                     cluster may still run. {}",
+                    error.reason(),
+                    self.id,
+                    self.advice
+                );
+            }
         };
         let (node, cluster) = (found.node_id, found.cluster_id);
         if cluster == self.id {
@@ -158,11 +146,11 @@ fn store(data_dir: &Path, addresses: &Addresses) -> io::Result<()> {
     Ok(file.persist(data_dir.join(OLD_NODES)).map(drop)?)
 }
 
-/// A node with other certificates does not say its name, so it counts as a rival.
+/// A node does not say its name if it has other certificates, or at its peer port. Then it counts as a rival.
 fn is_rival(name: &str, reply: &Result<NodeStatus, CallError>) -> bool {
     match reply {
         Ok(found) => found.cluster == name && found.cluster_id != ClusterId::default(),
-        Err(error) => error.unauthenticated().is_some(),
+        Err(error) => error.unauthenticated().is_some() || error.reason() == ONLY_FOR_PEERS,
     }
 }
 
@@ -180,11 +168,16 @@ async fn accepts_connections(address: &str) -> bool {
 async fn ask_others(
     client: &Client,
     addresses: BTreeSet<String>,
-    own: &str,
+    own: &NodeConfig,
 ) -> Vec<(String, Result<NodeStatus, CallError>)> {
     let resolve = async |address: &str| BTreeSet::from_iter(lookup_host(address).await.into_iter().flatten());
-    let (own_sockets, mut others) = (resolve(own).await, Vec::new());
-    for address in addresses.into_iter().filter(|address| address != own) {
+    let peer = own.peer_listen.is_some().then_some(&own.peer_address);
+    let own = Vec::from_iter(peer.into_iter().chain([&own.client_address]));
+    let (mut own_sockets, mut others) = (BTreeSet::new(), Vec::new());
+    for address in &own {
+        own_sockets.extend(resolve(address).await);
+    }
+    for address in addresses.into_iter().filter(|address| !own.contains(&address)) {
         if client.at([&address]).is_ok() && resolve(&address).await.is_disjoint(&own_sockets) {
             others.push(address);
         }
@@ -221,8 +214,8 @@ async fn search(
     is_start: bool,
 ) -> Result<(), Failure> {
     let (file, mut known) = (data_dir.join(OLD_NODES), remembered(data_dir));
-    let own_address = &node.config().client_address;
-    let client = Client::connect_with([own_address], credentials).await?;
+    let config = node.config();
+    let client = Client::connect_with([&config.client_address], credentials).await?;
     // A recovered node starts with the map of the old cluster.
     while Some(node.map().cluster) != node.cluster() {
         SystemClock.sleep(MAP_CHECK_EVERY).await;
@@ -230,10 +223,14 @@ async fn search(
     for round in 0_u64.. {
         // The disk may be so old that it does not know the nodes that still run.
         let addresses = BTreeSet::from_iter(known.keys().cloned().chain(node.old_cluster_addresses()));
-        let (replies, own) = (ask_others(&client, addresses, own_address).await, node.status());
+        let (replies, own) = (ask_others(&client, addresses, config).await, node.status());
         let (map, mut warning) = (node.map(), None);
         let is_alone = map.nodes.len() <= 1;
-        let is_member = |address: &str| map.nodes.values().any(|known| known.client_address == address);
+        let is_member = |address: &str| {
+            // A node that is alone may not listen at its peer address.
+            let mut nodes = map.nodes.values();
+            nodes.any(|known| known.client_address == address || !is_alone && known.peer_address == address)
+        };
         for (address, reply) in replies.iter().filter(|(address, _)| !is_member(address)) {
             let Some((rival, may_grant)) = rival_of(&own, reply) else {
                 continue;

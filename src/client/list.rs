@@ -122,6 +122,7 @@ impl List {
 
     /// Requests the next items of each partition that has none left.
     async fn fill(&mut self) -> Result<(), ClientError> {
+        // This runs for each item, so avoid the allocations below.
         if self.to_ask.is_empty() {
             return Ok(());
         }

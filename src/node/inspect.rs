@@ -17,34 +17,19 @@ use crate::types::{LogTime, NodeId, PartitionId};
 use crate::wire::placement::decode_row;
 use crate::wire::{decode_batch, decode_map_command};
 
-/// Where a node listens.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeAddresses {
-    /// Empty if it is not known: the cluster map gets it shortly after the cluster is founded.
-    pub client: String,
-    /// Where other nodes reach it.
-    pub peer: String,
-}
-
-/// The other nodes of the cluster, as far as they are stored in the data directory of `env`.
+/// The client addresses of the other nodes that the data directory of `env` knows. A node that failed just after the
+/// founding may lack some. The result then has the peer addresses of those nodes.
 ///
 /// # Errors
 /// As [`storage::open()`].
-pub async fn other_members(env: &Env, home: &Home) -> Result<BTreeMap<NodeId, NodeAddresses>, StorageError> {
+pub async fn other_members(env: &Env, home: &Home) -> Result<BTreeMap<NodeId, String>, StorageError> {
     let opened = open_for_inspection(env, home)?;
     let map = newest_map(&opened, PartitionId::system(home.partitions));
-    // A founder knows the other founders before it has a map.
     let members = newest_members(&opened, home.node_id, home.partitions);
     opened.close().await;
-    let mut others = BTreeMap::new();
-    for (id, member) in members?.members() {
-        let (client, peer) = (String::new(), member.address.clone());
-        others.insert(*id, NodeAddresses { client, peer });
-    }
-    for (id, node) in map?.nodes {
-        let (client, peer) = (node.client_address, node.peer_address);
-        others.insert(id, NodeAddresses { client, peer });
-    }
+    let mut others = BTreeMap::from_iter(members?.members().iter().map(|(id, node)| (*id, node.address.clone())));
+    let clients = map?.nodes.into_iter().map(|(id, node)| (id, node.client_address));
+    others.extend(clients.filter(|(_, address)| !address.is_empty()));
     others.remove(&home.node_id);
     Ok(others)
 }
@@ -225,12 +210,12 @@ impl LogEnd {
         };
         let newest = newest_membership(&*opened.log, partition, base.max(mark.applied), last)?;
         let members = newest.as_ref().unwrap_or(before);
-        let has_map = partition == PartitionId::system(partitions) && members.standing(node).is_some();
+        let is_system_member = partition == PartitionId::system(partitions) && members.standing(node).is_some();
         Ok(Self {
             last,
             is_replaced,
             members: members.clone(),
-            is_complete: members.has_vote(node) || has_map,
+            is_complete: members.has_vote(node) || is_system_member,
             hard_state,
             mark,
         })

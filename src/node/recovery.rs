@@ -33,10 +33,10 @@ pub enum RecoverError {
     NoCluster,
     /// The node is not a member of its cluster.
     #[error(
-        "node {0} was removed from its cluster, or had not finished joining it, so it cannot be recovered. Recover another node. If there is none, \
+        "node {0} cannot be recovered: it was removed from its cluster, or had not finished joining. Recover another node. If there is none, \
          use `kapu restore` with a backup"
     )]
-    NoMember(NodeId),
+    NotMember(NodeId),
     /// The node is not a voter.
     #[error(
         "node {0} is not a voter of partition {1}, so it may lack all locks and fencing tokens of that partition. Recover a node that has all partitions \
@@ -81,7 +81,7 @@ pub async fn recover(
     check_recovery(env, machines).await?;
     let home = stored_home(env)?;
     let cluster = storage::begin_recovery(env)?;
-    let prepare_all = async |opened: &Opened| {
+    let prepare = async |opened: &Opened| {
         let (map, map_commands) = recovered_map(opened, &home, cluster)?;
         let recovery = Recovery {
             cluster,
@@ -90,16 +90,9 @@ pub async fn recover(
             level: map.level,
             wall_ms: millis(env.clock.wall()),
         };
-        for partition in (0..home.partitions).map(PartitionId) {
-            let machine = machines(partition);
-            let commands = machine.opening().into_iter().chain(machine.succession(&recovery));
-            // The old placements are in force until the system partition has applied its new entries.
-            prepare(opened, &home, partition, commands.collect(), map.revision).await?;
-        }
-        let system = PartitionId::system(home.partitions);
-        prepare(opened, &home, system, map_commands, map.revision).await
+        prepare_all(opened, &home, machines, &recovery, map_commands, map.revision).await
     };
-    rewrite(env, &home, prepare_all).await?;
+    rewrite(env, &home, prepare).await?;
     storage::end_recovery(env, cluster)?;
     Ok(cluster)
 }
@@ -135,20 +128,32 @@ pub(super) async fn rewrite<E: From<StorageError>>(
 /// As [`recover`].
 pub async fn check_recovery(env: &Env, machines: &NewMachine) -> Result<(), RecoverError> {
     let home = stored_home(env)?;
+    check_member(env, &home).await?;
     let opened = open_for_inspection(env, &home)?;
     let result = check_partitions(&opened, &home, machines);
     opened.close().await;
     result
 }
 
-fn check_partitions(opened: &Opened, home: &Home, machines: &NewMachine) -> Result<(), RecoverError> {
-    let system = PartitionId::system(home.partitions);
-    let map = newest_map(opened, system)?;
+/// The first step of [`check_recovery`]: checks that the node is a member of its cluster, as far as it has stored that.
+///
+/// # Errors
+/// As [`recover`].
+pub async fn check_member(env: &Env, home: &Home) -> Result<(), RecoverError> {
+    let (id, opened) = (home.node_id, open_for_inspection(env, home)?);
+    let map = newest_map(&opened, PartitionId::system(home.partitions));
+    let members = newest_members(&opened, id, home.partitions);
+    opened.close().await;
+    let (map, members) = (map?, members?);
     // A node leaves the map before it leaves the system partition.
-    let has_left = map.is_founded() && !map.nodes.contains_key(&home.node_id);
-    if has_left || !LogEnd::read(opened, home.node_id, home.partitions, system)?.is_complete {
-        return Err(RecoverError::NoMember(home.node_id));
+    let has_left = map.is_founded() && !map.nodes.contains_key(&id);
+    if has_left || members.standing(id).is_none() {
+        return Err(RecoverError::NotMember(id));
     }
+    Ok(())
+}
+
+fn check_partitions(opened: &Opened, home: &Home, machines: &NewMachine) -> Result<(), RecoverError> {
     let mut lacks_some = false;
     for partition in (0..home.partitions).map(PartitionId) {
         if !LogEnd::read(opened, home.node_id, home.partitions, partition)?.is_complete {
@@ -166,7 +171,7 @@ fn check_partitions(opened: &Opened, home: &Home, machines: &NewMachine) -> Resu
     Ok(())
 }
 
-/// The map of the new cluster, and the commands that lead to it from the end of the log.
+/// The map of the new cluster, and the commands that produce it in the system partition.
 fn recovered_map(opened: &Opened, home: &Home, cluster: ClusterId) -> Result<(ClusterMap, Vec<Bytes>), StorageError> {
     let id = home.node_id;
     let mut map = newest_map(opened, PartitionId::system(home.partitions))?;
@@ -178,13 +183,27 @@ fn recovered_map(opened: &Opened, home: &Home, cluster: ClusterId) -> Result<(Cl
     }
     commands.push(MapCommand::Recover { id, cluster });
     for command in &commands {
-        assert_eq!(
-            map.apply(command),
-            MapOutcome::Done,
-            "the node was checked to be a member"
-        );
+        assert_eq!(map.apply(command), MapOutcome::Done, "`check_member` has passed");
     }
     Ok((map, commands.iter().map(encode_map_command).collect()))
+}
+
+/// The node starts with the old map. The new `revision` prevents that map from changing the members of a partition.
+async fn prepare_all(
+    opened: &Opened,
+    home: &Home,
+    machines: &NewMachine,
+    recovery: &Recovery,
+    map_commands: Vec<Bytes>,
+    revision: u64,
+) -> Result<(), RecoverError> {
+    for partition in (0..home.partitions).map(PartitionId) {
+        let machine = machines(partition);
+        let commands = machine.opening().into_iter().chain(machine.succession(recovery));
+        prepare(opened, home, partition, commands.collect(), revision).await?;
+    }
+    let system = PartitionId::system(home.partitions);
+    prepare(opened, home, system, map_commands, revision).await
 }
 
 /// Appends an entry that makes this node the only voter of `partition`, and an entry with `commands`.

@@ -44,6 +44,8 @@ use crate::types::InvalidInput;
 
 /// The first part of the path of requests that a node forwards to the peer port of another one.
 pub const FORWARDED_PATH: &str = "/forwarded";
+/// The reply of a peer port to a client. The search for a second cluster recognizes nodes by it, so it must not change.
+pub const ONLY_FOR_PEERS: &str = "this port is only for other kapu nodes";
 
 /// The types that prost and tonic generate from `proto/kapu/v1`. `cargo run -p kapu-proto-generator` writes them.
 #[expect(missing_docs, clippy::all, reason = "generated; the comments are in the proto files")]

@@ -107,56 +107,61 @@ async fn each_recovery_skips_tokens() {
 /// Cause: it had failed before it got the first cluster map, and the empty map refused the command of the recovery.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_never_got_the_cluster_map_knows_the_old_cluster_after_a_recovery() {
-    let (mut cluster, last) = (Cluster::planned(3, 1), NodeId(3));
-    // Without an election, no node creates the map.
-    for id in cluster.ids() {
-        cluster.start_node_with(id, &["--election-timeout", "60s"]);
-    }
-    until("the cluster is founded", async || {
-        cluster.check_running();
-        let is_member = |id| cluster.log(id).contains("this node belongs to a cluster");
-        cluster.ids().into_iter().all(is_member).then_some(())
-    })
-    .await;
-    cluster.kill(last);
-    cluster.kill(NodeId(1));
-    let output = recover(&cluster, last, &["--yes"]).await;
-    let (code, words) = (output.status.code(), stderr(&output));
-    assert!(
-        code == Some(1) && words.contains("the peer address of node 2"),
-        "{words}"
-    );
-    cluster.kill(NodeId(2));
+    let (mut cluster, last) = (stopped_before_first_map().await, NodeId(3));
     let output = recover(&cluster, last, &["--yes"]).await;
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
-
     cluster.start_node(last);
     until("the new cluster has a map", async || {
         let view = cluster.view().await;
         view.statuses().any(|status| status.map_revision > 0).then_some(())
     })
     .await;
+    // The second start compares `--peers` with the new map.
     cluster.kill(last);
     cluster.start_node(last);
-    cluster.ready().await;
-
-    cluster.start_node(NodeId(1));
-    until("the recovered node reports the old one", async || {
-        cluster.log(last).contains("may grant the same locks").then_some(())
+    until("the node knows the old cluster", async || {
+        cluster.check_running();
+        let view = cluster.view().await;
+        view.statuses()
+            .any(|status| status.predecessors.len() == 1)
+            .then_some(())
     })
     .await;
 }
 
-/// Symptom: the error advised `--first-token`, which did not help.
+/// Symptom: two recovered nodes granted the same locks. Cause: they looked for each other only at client addresses,
+/// which are in the cluster map.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_that_never_got_the_cluster_map_find_a_second_cluster_at_its_peer_address() {
+    let mut cluster = stopped_before_first_map().await;
+    for id in [NodeId(1), NodeId(2)] {
+        let output = recover(&cluster, id, &["--yes"]).await;
+        assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+    }
+    // Node 1 does not search, so only node 2 can end.
+    std::fs::remove_file(cluster.data_dir(NodeId(1)).join("old-nodes")).unwrap();
+    cluster.start_node(NodeId(1));
+    cluster.ready().await;
+    let found = format!("runs at {}", cluster.peer_endpoint(NodeId(1)));
+    for id in [NodeId(2), NodeId(3)] {
+        let output = recover(&cluster, id, &["--yes"]).await;
+        let (code, words) = (output.status.code(), stderr(&output));
+        assert!(code == Some(1) && words.contains(&found), "{words}");
+    }
+    cluster.start_node(NodeId(2));
+    let (code, log) = (cluster.exit(NodeId(2)).await, cluster.log(NodeId(2)));
+    assert!(code == Some(78) && log.contains(&found), "{log}");
+}
+
+/// Symptom: the errors advised to stop the cluster, and then to give `--first-token`. Neither helped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_node_is_not_recovered() {
-    // A majority of two nodes is both, so the removal is in the log of the removed one.
+    // With two nodes, a commit needs both. So node 2 has its own removal in its log.
     let mut cluster = Cluster::start_with(2, 1).await;
     cluster.remove(NodeId(2)).await;
-    cluster.kill(NodeId(1));
     let output = recover(&cluster, NodeId(2), &["--yes", "--first-token=7000"]).await;
     let (code, words) = (output.status.code(), stderr(&output));
-    assert!(code == Some(1) && words.contains("node 2 was removed"), "{words}");
+    assert!(code == Some(1) && words.contains("it was removed"), "{words}");
 }
 
 /// Symptom: `LeaseTimeToLive` showed the lease of etcd with its locks, so its client believed that it still led.
@@ -237,6 +242,22 @@ async fn the_remaining_node_with_the_latest_data_is_recognized_before_anything_i
     let is_newer = found[0].iter().zip(&found[1]).any(|(earlier, later)| later > earlier);
     let is_older = found[0].iter().zip(&found[1]).any(|(earlier, later)| later < earlier);
     assert!(is_newer && !is_older, "{found:?}");
+}
+
+/// Three stopped nodes that have founded a cluster. There was no election, so none of them has a cluster map.
+async fn stopped_before_first_map() -> Cluster {
+    let mut cluster = Cluster::planned(3, 1);
+    for id in cluster.ids() {
+        cluster.start_node_with(id, &["--election-timeout", "60s"]);
+    }
+    until("the cluster is founded", async || {
+        cluster.check_running();
+        let is_member = |id| cluster.log(id).contains("this node belongs to a cluster");
+        cluster.ids().into_iter().all(is_member).then_some(())
+    })
+    .await;
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    cluster
 }
 
 /// A client of the recovered cluster. It needs the id, because two of three endpoints do not reply any more.

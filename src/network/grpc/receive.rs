@@ -22,7 +22,7 @@ use crate::clock::BoxFuture;
 use crate::env::{FrameHandler, Refusal};
 use crate::limits;
 use crate::server::ConnectionState;
-use crate::wire::{FORWARDED_PATH, encode_refusal};
+use crate::wire::{FORWARDED_PATH, ONLY_FOR_PEERS, encode_refusal};
 
 /// A refusal as a gRPC status: encoded for the sender, and as text for users who inspect the traffic.
 fn status_of(refusal: &Refusal) -> Status {
@@ -86,7 +86,7 @@ impl PeerService {
         }
         let path = request.uri().path().strip_prefix(FORWARDED_PATH).map(str::parse);
         let Some(Ok(path)) = path else {
-            return Status::unimplemented("this port is only for other kapu nodes").into_http();
+            return Status::unimplemented(ONLY_FOR_PEERS).into_http();
         };
         let Some(forwarded) = self.network.forwarded.get().map(Arc::clone) else {
             return Status::unavailable("this node does not serve clients yet").into_http();
