@@ -17,7 +17,7 @@ use crate::clock::{Clock as _, SystemClock, millis};
 use crate::limits;
 use crate::lock::Restoration;
 use crate::network::GrpcNetwork;
-use crate::node::{InitialState, restore};
+use crate::node::{InitialState, KnownAddress, restore};
 use crate::security::Credentials;
 use crate::status::NodeStatus;
 use crate::types::FencingToken;
@@ -123,8 +123,8 @@ async fn check_old_cluster(old: &NodeStatus, data_dir: &Path, credentials: Crede
             .nodes
             .iter()
             .map(|info| match info.client_address.is_empty() {
-                true => (info.node, info.peer_address.clone()),
-                false => (info.node, info.client_address.clone()),
+                true => (info.node, KnownAddress::Peer(info.peer_address.clone())),
+                false => (info.node, KnownAddress::Client(info.client_address.clone())),
             })
             .collect(),
         data_dir,

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, Write as _};
+use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::time::Duration;
@@ -22,7 +23,8 @@ use crate::clock::{Clock as _, SystemClock};
 use crate::config::NodeConfig;
 use crate::error::CallError;
 use crate::limits::CONNECT_TIMEOUT;
-use crate::node::NodeHandle;
+use crate::map::ClusterMap;
+use crate::node::{KnownAddress, NodeHandle};
 use crate::security::Credentials;
 use crate::status::{NodeStatus, Topic};
 use crate::types::{ClusterId, NodeId};
@@ -39,8 +41,7 @@ const MAP_CHECK_EVERY: Duration = Duration::from_millis(10);
 pub struct OldCluster<'a> {
     pub name: &'a str,
     pub id: ClusterId,
-    /// The client address of each node. If that is not known, its peer address.
-    pub nodes: BTreeMap<NodeId, String>,
+    pub nodes: BTreeMap<NodeId, KnownAddress>,
     /// The data directory of the new cluster.
     pub data_dir: &'a Path,
     /// What to do if one of its nodes runs.
@@ -50,12 +51,21 @@ pub struct OldCluster<'a> {
 impl OldCluster<'_> {
     /// After a first recovery, only the file has the addresses of the lost nodes.
     fn addresses(&self) -> BTreeSet<String> {
-        let known = self.nodes.values().filter(|address| !address.is_empty());
+        let nodes = self.nodes.values();
+        let known = nodes.map(|(KnownAddress::Client(address) | KnownAddress::Peer(address))| address);
         known.cloned().chain(remembered(self.data_dir).into_keys()).collect()
     }
 
     /// Checks that no rival runs at the addresses of its nodes.
     pub async fn check_stopped(&self, credentials: Credentials) -> Result<(), Failure> {
+        for (node, address) in &self.nodes {
+            if let KnownAddress::Peer(address) = address {
+                note(format_args!(
+                    "WARNING: only the peer address of node {node} is known, {address}. If that node runs without it, kapu cannot find it, and two \
+                     clusters may grant the same locks. With TLS, that address replies only if you give the --tls-dir of a node"
+                ));
+            }
+        }
         let addresses = Vec::from_iter(self.addresses());
         if addresses.is_empty() {
             return Ok(());
@@ -72,7 +82,7 @@ impl OldCluster<'_> {
                 Err(error) => accepts_connections(&at).await.then(|| {
                     format!(
                         "a process at {at} accepts connections, but does not reply as a node ({}). A node that hangs may return, and continue the old cluster. \
-                         End that process, and run this command again",
+                         If it belongs to a cluster that was already recovered or restored, keep that cluster. Otherwise end that process, and run this command again",
                         error.reason()
                     )
                 }),
@@ -163,6 +173,29 @@ async fn accepts_connections(address: &str) -> bool {
     }
 }
 
+async fn resolve(address: &str) -> BTreeSet<SocketAddr> {
+    lookup_host(address).await.into_iter().flatten().collect()
+}
+
+/// Whether `address` leads to a node of `map`.
+async fn is_member(map: &ClusterMap, address: &str) -> bool {
+    if map.nodes.values().any(|node| node.client_address == address) {
+        return true;
+    }
+    // A node that is alone may not listen at its peer address.
+    if map.nodes.len() <= 1 {
+        return false;
+    }
+    // A peer port does not name its cluster, and the map may have another name for its host.
+    let sockets = resolve(address).await;
+    for node in map.nodes.values() {
+        if node.peer_address == address || !resolve(&node.peer_address).await.is_disjoint(&sockets) {
+            return true;
+        }
+    }
+    false
+}
+
 /// Requests the status at the valid addresses that do not lead to `own`. With --access and without TLS, this node would
 /// refuse its own request.
 async fn ask_others(
@@ -170,7 +203,6 @@ async fn ask_others(
     addresses: BTreeSet<String>,
     own: &NodeConfig,
 ) -> Vec<(String, Result<NodeStatus, CallError>)> {
-    let resolve = async |address: &str| BTreeSet::from_iter(lookup_host(address).await.into_iter().flatten());
     let peer = own.peer_listen.is_some().then_some(&own.peer_address);
     let own = Vec::from_iter(peer.into_iter().chain([&own.client_address]));
     let (mut own_sockets, mut others) = (BTreeSet::new(), Vec::new());
@@ -226,15 +258,13 @@ async fn search(
         let (replies, own) = (ask_others(&client, addresses, config).await, node.status());
         let (map, mut warning) = (node.map(), None);
         let is_alone = map.nodes.len() <= 1;
-        let is_member = |address: &str| {
-            // A node that is alone may not listen at its peer address.
-            let mut nodes = map.nodes.values();
-            nodes.any(|known| known.client_address == address || !is_alone && known.peer_address == address)
-        };
-        for (address, reply) in replies.iter().filter(|(address, _)| !is_member(address)) {
+        for (address, reply) in &replies {
             let Some((rival, may_grant)) = rival_of(&own, reply) else {
                 continue;
             };
+            if is_member(&map, address).await {
+                continue;
+            }
             if known.insert(address.clone(), true) != Some(true)
                 && let Err(error) = store(data_dir, &known)
             {
@@ -255,7 +285,11 @@ async fn search(
             ));
         }
         warnings.set(Topic::SecondCluster, warning.as_deref());
-        if !is_alone && own.pause_seconds() == 0 && known.iter().all(|(address, found)| !found || is_member(address)) {
+        let mut is_over = !is_alone && own.pause_seconds() == 0;
+        for (address, found) in &known {
+            is_over = is_over && (!found || is_member(&map, address).await);
+        }
+        if is_over {
             break;
         }
         SystemClock.sleep(CHECK_EVERY).await;
@@ -280,6 +314,8 @@ fn rival_of(own: &NodeStatus, reply: &Result<NodeStatus, CallError>) -> Option<(
             "a node of another cluster with its name",
             !own.predecessors.contains(&found.cluster_id),
         ),
+        // It may be harmless, but its reply is the same as that of a second cluster.
+        Err(error) if error.reason() == ONLY_FOR_PEERS => ("a second cluster, or a single old or empty node,", true),
         Err(_) => ("a node of an unknown cluster, which refuses this one,", true),
     })
 }
@@ -287,6 +323,22 @@ fn rival_of(own: &NodeStatus, reply: &Result<NodeStatus, CallError>) -> Option<(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::map::MapNode;
+
+    /// Symptom: a node that had joined at its old peer port, under a host name, was reported as a rival for ever.
+    #[tokio::test]
+    async fn a_member_is_recognized_at_its_peer_port_under_any_name() {
+        let node = |address: &str| MapNode {
+            peer_address: address.to_owned(),
+            ..MapNode::default()
+        };
+        let mut map = ClusterMap::default();
+        map.nodes.insert(NodeId(1), node("127.0.0.1:1"));
+        assert!(!is_member(&map, "127.0.0.1:1").await, "it may have no peer port");
+        map.nodes.insert(NodeId(2), node("localhost:2"));
+        assert!(is_member(&map, "127.0.0.1:2").await);
+        assert!(!is_member(&map, "127.0.0.1:3").await);
+    }
 
     /// Symptom: the node was restarted while its rival was down, and then stopped looking for it.
     #[test]

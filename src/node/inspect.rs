@@ -17,19 +17,33 @@ use crate::types::{LogTime, NodeId, PartitionId};
 use crate::wire::placement::decode_row;
 use crate::wire::{decode_batch, decode_map_command};
 
-/// The client addresses of the other nodes that the data directory of `env` knows. A node that failed just after the
-/// founding may lack some. The result then has the peer addresses of those nodes.
+/// Where to look for a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KnownAddress {
+    /// Its client address.
+    Client(String),
+    /// Its peer address, if the other one is not known. The cluster map gets that shortly after the founding.
+    Peer(String),
+}
+
+/// The other nodes of the cluster, as far as they are stored in the data directory of `env`.
 ///
 /// # Errors
 /// As [`storage::open()`].
-pub async fn other_members(env: &Env, home: &Home) -> Result<BTreeMap<NodeId, String>, StorageError> {
+pub async fn other_members(env: &Env, home: &Home) -> Result<BTreeMap<NodeId, KnownAddress>, StorageError> {
     let opened = open_for_inspection(env, home)?;
     let map = newest_map(&opened, PartitionId::system(home.partitions));
     let members = newest_members(&opened, home.node_id, home.partitions);
     opened.close().await;
-    let mut others = BTreeMap::from_iter(members?.members().iter().map(|(id, node)| (*id, node.address.clone())));
-    let clients = map?.nodes.into_iter().map(|(id, node)| (id, node.client_address));
-    others.extend(clients.filter(|(_, address)| !address.is_empty()));
+    let mut others = BTreeMap::new();
+    for (id, member) in members?.members() {
+        others.insert(*id, KnownAddress::Peer(member.address.clone()));
+    }
+    for (id, node) in map?.nodes {
+        if !node.client_address.is_empty() {
+            others.insert(id, KnownAddress::Client(node.client_address));
+        }
+    }
     others.remove(&home.node_id);
     Ok(others)
 }

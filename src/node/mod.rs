@@ -137,7 +137,7 @@ pub use crate::storage;
 pub use crate::types::{LogTime, NodeId, PartitionId, Revision};
 pub use builder::{NodeBuilder, OpenStorage};
 pub use handle::NodeHandle;
-pub use inspect::{last_entries, longest_grant, lost_commits, other_members};
+pub use inspect::{KnownAddress, last_entries, longest_grant, lost_commits, other_members};
 pub use join::{JoinError, OnProgress};
 use mailboxes::Mailboxes;
 pub use recovery::{RecoverError, check_member, check_recovery, recover, stored_home};

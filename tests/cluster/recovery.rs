@@ -110,6 +110,7 @@ async fn a_node_that_never_got_the_cluster_map_knows_the_old_cluster_after_a_rec
     let (mut cluster, last) = (stopped_before_first_map().await, NodeId(3));
     let output = recover(&cluster, last, &["--yes"]).await;
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+    assert!(stderr(&output).contains("only the peer address of node 2 is known"));
     cluster.start_node(last);
     until("the new cluster has a map", async || {
         let view = cluster.view().await;
