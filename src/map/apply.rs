@@ -42,7 +42,6 @@ impl ClusterMap {
     fn found(&mut self, command: &MapCommand) -> bool {
         let MapCommand::Found {
             cluster,
-            predecessor,
             partitions,
             nodes,
         } = command
@@ -56,7 +55,7 @@ impl ClusterMap {
         let first = |partition| Arc::new(Placement::first(&founders, partition, *partitions));
         *self = Self {
             cluster: *cluster,
-            predecessors: predecessor.iter().copied().collect(),
+            predecessors: Vec::new(),
             revision: 0,
             level: FeatureLevel::default(),
             partitions: *partitions,

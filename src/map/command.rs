@@ -13,8 +13,6 @@ pub enum MapCommand {
     Found {
         /// The id of the cluster.
         cluster: ClusterId,
-        /// The cluster that this one was recovered from, if any.
-        predecessor: Option<ClusterId>,
         /// The number of partitions, without the system partition.
         partitions: u32,
         /// The first nodes.

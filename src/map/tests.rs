@@ -20,7 +20,6 @@ fn node(disk: u64) -> MapNode {
 fn found(nodes: u64) -> MapCommand {
     MapCommand::Found {
         cluster: ClusterId(7),
-        predecessor: None,
         partitions: 4,
         nodes: (1..=nodes).map(|id| (NodeId(id), node(id))).collect(),
     }
@@ -70,7 +69,6 @@ fn a_cluster_is_founded_once() {
     let mut map = founded(3);
     let other = MapCommand::Found {
         cluster: ClusterId(8),
-        predecessor: None,
         partitions: 1,
         nodes: BTreeMap::from([(NodeId(9), node(9))]),
     };

@@ -38,7 +38,6 @@ pub fn founding(cluster: ClusterId, partitions: u32, founders: &BTreeMap<NodeId,
     };
     MapCommand::Found {
         cluster,
-        predecessor: None,
         partitions,
         nodes: founders.iter().map(|(id, founder)| (*id, node(founder))).collect(),
     }
@@ -169,7 +168,6 @@ mod tests {
         };
         let found = encode_map_command(&MapCommand::Found {
             cluster: ClusterId(5),
-            predecessor: None,
             partitions: 1,
             nodes: BTreeMap::from([(NodeId(1), node)]),
         });

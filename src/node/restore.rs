@@ -81,7 +81,6 @@ fn first_map(home: &Home, InitialState { old, is_successor, .. }: &InitialState)
     let mut map = ClusterMap::default();
     map.apply(&MapCommand::Found {
         cluster: home.cluster_id,
-        predecessor: None,
         partitions: home.partitions,
         nodes: [(home.node_id, node)].into(),
     });

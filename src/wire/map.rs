@@ -112,13 +112,11 @@ pub fn encode_map_command(command: &MapCommand) -> Bytes {
     let command = match command {
         MapCommand::Found {
             cluster,
-            predecessor,
             partitions,
             nodes,
         } => pb::MapCommand {
             nodes: nodes.iter().map(|(id, node)| encode_node(*id, node)).collect(),
             cluster: cluster.0,
-            predecessor: predecessor.unwrap_or_default().0,
             partitions: *partitions,
             ..of_kind(Command::Found)
         },
@@ -169,7 +167,7 @@ pub fn encode_map_command(command: &MapCommand) -> Bytes {
 pub fn decode_map_command(bytes: &[u8]) -> Result<MapCommand, DecodeError> {
     let (mut kind, mut id, mut nodes) = (0, NodeId(0), Nodes::default());
     let (mut moved, mut voters) = (Vec::new(), Vec::new());
-    let (mut founded, mut predecessor, mut count, mut since, mut level) = (ClusterId(0), None, 0, 0, FeatureLevel(0));
+    let (mut founded, mut count, mut since, mut level) = (ClusterId(0), 0, 0, FeatureLevel(0));
     let mut fields = Fields::of(bytes);
     while let Some(field) = fields.read()? {
         match field.number {
@@ -177,7 +175,6 @@ pub fn decode_map_command(bytes: &[u8]) -> Result<MapCommand, DecodeError> {
             2 => nodes.add(field)?,
             3 => id = NodeId(field.varint()?),
             4 => founded = ClusterId(field.fixed64()?),
-            5 => predecessor = cluster(field)?,
             6 => count = partitions(field)?,
             7 => since = field.varint()?,
             8 => level = FeatureLevel(number("a feature level", field)?),
@@ -195,7 +192,6 @@ pub fn decode_map_command(bytes: &[u8]) -> Result<MapCommand, DecodeError> {
         Command::Unspecified => return Err(DecodeError::Missing("a known kind of map command")),
         Command::Found => MapCommand::Found {
             cluster: founded,
-            predecessor,
             partitions: count,
             nodes: nodes.all_named()?,
         },
@@ -304,10 +300,6 @@ fn decode_range(mut fields: Fields<'_>) -> Result<(NodeId, NodeId), DecodeError>
         }
     }
     Ok((first, last))
-}
-
-fn cluster(field: Field<'_>) -> Result<Option<ClusterId>, DecodeError> {
-    Ok(ClusterId(field.fixed64()?).known())
 }
 
 fn partitions(field: Field<'_>) -> Result<u32, DecodeError> {

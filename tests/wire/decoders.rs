@@ -204,7 +204,6 @@ fn of_the_map() -> Vec<Decoder> {
     };
     let found = MapCommand::Found {
         cluster: ClusterId(5),
-        predecessor: None,
         partitions: 4,
         nodes: [1, 2, 3].map(|id| (NodeId(id), node.clone())).into(),
     };

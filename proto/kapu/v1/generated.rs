@@ -1969,8 +1969,6 @@ pub struct MapCommand {
     #[prost(fixed64, tag = "4")]
     pub cluster: u64,
     /// FOUND.
-    #[prost(fixed64, tag = "5")]
-    pub predecessor: u64,
     #[prost(uint32, tag = "6")]
     pub partitions: u32,
     /// FORGET: the revision in which the removal began. PLACE: the revision for which it was planned.

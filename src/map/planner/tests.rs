@@ -32,7 +32,6 @@ impl Cluster {
             .collect();
         cluster.map.apply(&MapCommand::Found {
             cluster: ClusterId(1),
-            predecessor: None,
             partitions,
             nodes,
         });

@@ -333,18 +333,11 @@ pub fn map_command() -> impl Strategy<Value = MapCommand> {
     );
     let id = || (1..=limits::COUNTER_MAX).prop_map(NodeId);
     prop_oneof![
-        (
-            cluster_id(),
-            prop::option::of(cluster_id()),
-            0..=limits::PARTITIONS_MAX,
+        (cluster_id(), 0..=limits::PARTITIONS_MAX, nodes).prop_map(|(cluster, partitions, nodes)| MapCommand::Found {
+            cluster,
+            partitions,
             nodes
-        )
-            .prop_map(|(cluster, predecessor, partitions, nodes)| MapCommand::Found {
-                cluster,
-                predecessor,
-                partitions,
-                nodes
-            }),
+        }),
         (prop::option::of(id()), map_node()).prop_map(|(id, node)| MapCommand::Admit { id, node }),
         (id(), map_node()).prop_map(|(id, node)| MapCommand::Update { id, node }),
         id().prop_map(|id| MapCommand::Remove { id }),
