@@ -23,7 +23,8 @@ pub fn needed_nodes(view: &ClusterView) -> Option<String> {
         .map(|info| info.node)
         .collect();
     (!needed.is_empty() && !view.is_ready()).then(|| format!(
-        "partitions without a leader have replicas on node {}. Start these nodes again, and keep their data directories", list_nodes(&needed)
+        "partitions without a leader have replicas on node {}. Start these nodes again, and keep their data directories. Only if their disks \
+         are lost, see \"The majority died\" in OPERATIONS.md", list_nodes(&needed)
     ))
 }
 
