@@ -16,8 +16,7 @@ use crate::env::Env;
 use crate::limits;
 use crate::network::GrpcNetwork;
 use crate::node::{
-    RecoverError, check_member, check_recovery, last_entries, longest_grant, lost_commits, other_members, recover,
-    stored_home,
+    RecoverError, check_recovery, last_entries, longest_grant, lost_commits, recover, stored_cluster, stored_home,
 };
 use crate::raft::Position;
 use crate::security::Credentials;
@@ -59,18 +58,22 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     if !args.data_dir.exists() {
         return Err(Failure::new(
             Exit::Usage,
-            format_args!("there is no data directory {directory}"),
+            format_args!("there is no data directory {directory}; give the right one with --data-dir"),
         ));
     }
     let env = seams::node_env(GrpcNetwork::default(), &args.data_dir)?;
     let home = stored_home(&env).map_err(refuse)?;
+    let cluster = stored_cluster(&env, &home).await.map_err(refuse)?;
     // Before any advice to stop the other nodes.
-    check_member(&env, &home).await.map_err(refuse)?;
-    let others = other_members(&env, &home).await.map_err(refuse)?;
+    if !cluster.is_member {
+        return Err(refuse(RecoverError::NotMember(home.node_id)));
+    }
+    warn_if_removed(&env, &home).map_err(refuse)?;
     let old = OldCluster {
         name: &home.cluster,
         id: home.cluster_id,
-        nodes: others,
+        predecessors: &cluster.predecessors,
+        nodes: cluster.others,
         data_dir: &args.data_dir,
         advice: "If a majority of the nodes can be started, start them instead. Otherwise stop all nodes, and run this command again: it \
                  shows which node to recover",
@@ -114,6 +117,18 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
         .map_err(refuse)?;
     print(&next_steps(&home, cluster, &args))?;
     Ok(Exit::Yes)
+}
+
+/// This is no error: the node has the state from before its removal, and its disk may be the last one.
+fn warn_if_removed(env: &Env, home: &Home) -> Result<(), StorageError> {
+    if storage::was_removed(env)? {
+        note(format_args!(
+            "WARNING: node {} was removed from its cluster, so it lacks all later locks. That cluster may still run on nodes that this one \
+             does not know. Recover this node only if the cluster is lost, and no other disk or newer backup is left",
+            home.node_id
+        ));
+    }
+    Ok(())
 }
 
 /// Prints each sign that the data directory is not the best one to recover.

@@ -119,6 +119,7 @@ async fn check_old_cluster(old: &NodeStatus, data_dir: &Path, credentials: Crede
     let old = OldCluster {
         name: &old.cluster,
         id: old.cluster_id,
+        predecessors: &old.predecessors,
         nodes: old
             .nodes
             .iter()
@@ -178,4 +179,31 @@ fn check_empty(data_dir: &Path) -> Result<(), Failure> {
         let advice = "If an earlier attempt of `kapu restore` has created it, delete its files. Data of an old node is newer than a backup: see `kapu recover --help`";
         Err(Failure::new(Exit::Usage, format_args!("the data directory is not empty: {} exists. {advice}", entry.path().display())))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::status::NodeInfo;
+    use crate::types::NodeId;
+
+    #[tokio::test]
+    async fn a_node_of_a_backup_is_searched_at_its_peer_address_only_if_it_has_no_client_address() {
+        let info = |id, client_address: &str| NodeInfo {
+            node: NodeId(id),
+            client_address: client_address.to_owned(),
+            peer_address: format!("127.0.0.1:{id}"),
+            ..NodeInfo::default()
+        };
+        let old = NodeStatus {
+            nodes: vec![info(1, ""), info(2, "127.0.0.1:3")],
+            ..NodeStatus::default()
+        };
+        let directory = tempfile::tempdir().unwrap();
+        check_old_cluster(&old, directory.path(), Credentials::default())
+            .await
+            .unwrap();
+        let addresses = std::fs::read_to_string(directory.path().join("old-nodes")).unwrap();
+        assert_eq!(Vec::from_iter(addresses.lines()), ["127.0.0.1:1", "127.0.0.1:3"]);
+    }
 }

@@ -34,6 +34,9 @@ use crate::wire::ONLY_FOR_PEERS;
 const OLD_NODES: &str = "old-nodes";
 /// Marks a line of that file: a rival was found at this address.
 const FOUND: &str = " found";
+/// What to do if two clusters have granted locks.
+const KEEP_ONE: &str = "Keep the cluster that your clients have used last, and stop the other one. When you no longer need its data, add its \
+                        machines with empty data directories and --join";
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 const MAP_CHECK_EVERY: Duration = Duration::from_millis(10);
 
@@ -41,6 +44,7 @@ const MAP_CHECK_EVERY: Duration = Duration::from_millis(10);
 pub struct OldCluster<'a> {
     pub name: &'a str,
     pub id: ClusterId,
+    pub predecessors: &'a [ClusterId],
     pub nodes: BTreeMap<NodeId, KnownAddress>,
     /// The data directory of the new cluster.
     pub data_dir: &'a Path,
@@ -114,6 +118,16 @@ impl OldCluster<'_> {
         } else if found.predecessors.contains(&self.id) {
             format!(
                 "the cluster was already recovered or restored as {cluster}. Add this machine to it, with an empty data directory: kapu serve --join {address}"
+            )
+        } else if self.predecessors.contains(&cluster) {
+            format!(
+                "node {node} of cluster {cluster} runs at {address}. This data was recovered or restored from that cluster, and belongs to cluster {}. {KEEP_ONE}",
+                self.id
+            )
+        } else if found.predecessors.iter().any(|id| self.predecessors.contains(id)) {
+            format!(
+                "one cluster was recovered or restored twice: as {cluster}, which runs at {address}, and as {}, which this data belongs to. {KEEP_ONE}",
+                self.id
             )
         } else {
             format!(
@@ -271,8 +285,7 @@ async fn search(
                 tracing::warn!("cannot write {}: {error}", file.display());
             }
             let why = format!(
-                "this node was restored or recovered, but {rival} runs at {address}, and both may grant the same locks. Keep the cluster \
-                 that your clients have used last, and stop the other one. When you no longer need its data, add its machines with empty data directories and --join. Only if no client can ever reach both: \
+                "this node was restored or recovered, but {rival} runs at {address}, and both may grant the same locks. {KEEP_ONE}. Only if no client can ever reach both: \
                  block the other cluster at the peer port of this node, delete the file {}, and start this node again",
                 file.display()
             );
@@ -359,6 +372,7 @@ mod tests {
         let old = OldCluster {
             name: "kapu",
             id: ClusterId(7),
+            predecessors: &[ClusterId(6)],
             nodes: BTreeMap::new(),
             data_dir: Path::new(""),
             advice: "",
@@ -377,6 +391,8 @@ mod tests {
         assert!(living.contains("node 2 of the old cluster runs at b:1"), "{living}");
         let successor = objection("kapu", 9, &[8, 7]).unwrap();
         assert!(successor.contains("kapu serve --join b:1"), "{successor}");
+        assert!(objection("kapu", 6, &[]).unwrap().contains("from that cluster"));
+        assert!(objection("kapu", 8, &[6]).unwrap().contains("twice"));
         assert!(objection("kapu", 8, &[5]).unwrap().contains("the same name"));
         assert_eq!((objection("kapu", 0, &[]), objection("other", 8, &[5])), (None, None));
     }

@@ -13,7 +13,7 @@ use crate::map::ClusterMap;
 use crate::node::partitions::first_members;
 use crate::raft::{Entry, HardState, Membership, Position, is_membership};
 use crate::storage::{self, FailureHandler, Home, LogStore, Opened, Purpose, StateMark, StorageError};
-use crate::types::{LogTime, NodeId, PartitionId};
+use crate::types::{ClusterId, LogTime, NodeId, PartitionId};
 use crate::wire::placement::decode_row;
 use crate::wire::{decode_batch, decode_map_command};
 
@@ -22,30 +22,55 @@ use crate::wire::{decode_batch, decode_map_command};
 pub enum KnownAddress {
     /// Its client address.
     Client(String),
-    /// Its peer address, if the other one is not known. The cluster map gets that shortly after the founding.
+    /// Its peer address. In the first moments of a cluster, the client addresses of the founders are not stored yet.
     Peer(String),
 }
 
-/// The other nodes of the cluster, as far as they are stored in the data directory of `env`.
+/// What a data directory says about its cluster. The cluster may have changed since then.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredCluster {
+    /// Whether the node of the directory is a member.
+    pub is_member: bool,
+    /// The other nodes.
+    pub others: BTreeMap<NodeId, KnownAddress>,
+    /// The clusters that it was recovered or restored from.
+    pub predecessors: Vec<ClusterId>,
+}
+
+impl StoredCluster {
+    pub(super) fn read(opened: &Opened, home: &Home) -> Result<Self, StorageError> {
+        let own = home.node_id;
+        let map = newest_map(opened, PartitionId::system(home.partitions))?;
+        let members = newest_members(opened, own, home.partitions)?;
+        // A node leaves the map before it leaves the system partition.
+        let has_left = map.is_founded() && !map.nodes.contains_key(&own);
+        let mut others = BTreeMap::new();
+        for (id, member) in members.members() {
+            others.insert(*id, KnownAddress::Peer(member.address.clone()));
+        }
+        for (id, node) in map.nodes {
+            if !node.client_address.is_empty() {
+                others.insert(id, KnownAddress::Client(node.client_address));
+            }
+        }
+        others.remove(&own);
+        Ok(Self {
+            is_member: !has_left && members.standing(own).is_some(),
+            others,
+            predecessors: map.predecessors,
+        })
+    }
+}
+
+/// The cluster of the data directory of `env`.
 ///
 /// # Errors
 /// As [`storage::open()`].
-pub async fn other_members(env: &Env, home: &Home) -> Result<BTreeMap<NodeId, KnownAddress>, StorageError> {
+pub async fn stored_cluster(env: &Env, home: &Home) -> Result<StoredCluster, StorageError> {
     let opened = open_for_inspection(env, home)?;
-    let map = newest_map(&opened, PartitionId::system(home.partitions));
-    let members = newest_members(&opened, home.node_id, home.partitions);
+    let cluster = StoredCluster::read(&opened, home);
     opened.close().await;
-    let mut others = BTreeMap::new();
-    for (id, member) in members?.members() {
-        others.insert(*id, KnownAddress::Peer(member.address.clone()));
-    }
-    for (id, node) in map?.nodes {
-        if !node.client_address.is_empty() {
-            others.insert(id, KnownAddress::Client(node.client_address));
-        }
-    }
-    others.remove(&home.node_id);
-    Ok(others)
+    cluster
 }
 
 /// Whether `node` is the only voter of some partition on its storage.

@@ -11,7 +11,7 @@ use crate::config::{NodeConfig, check_reachable};
 use crate::env::Env;
 use crate::error::AdminError;
 use crate::map::{Health, MapNode};
-use crate::node::{Node, NodeBuilder, NodeHandle, StartError, other_members};
+use crate::node::{Node, NodeBuilder, NodeHandle, StartError, stored_cluster};
 use crate::storage::{self, Home};
 use crate::types::{ClusterId, Incarnation, NodeId, StorageId};
 
@@ -132,7 +132,9 @@ async fn find_members(
 
 /// Whether the cluster of the data directory has other nodes.
 async fn has_members(env: &Env, home: &Home) -> bool {
-    other_members(env, home).await.is_ok_and(|members| !members.is_empty())
+    stored_cluster(env, home)
+        .await
+        .is_ok_and(|cluster| !cluster.others.is_empty())
 }
 
 async fn wait_for_admission(

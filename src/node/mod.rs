@@ -137,10 +137,10 @@ pub use crate::storage;
 pub use crate::types::{LogTime, NodeId, PartitionId, Revision};
 pub use builder::{NodeBuilder, OpenStorage};
 pub use handle::NodeHandle;
-pub use inspect::{KnownAddress, last_entries, longest_grant, lost_commits, other_members};
+pub use inspect::{KnownAddress, StoredCluster, last_entries, longest_grant, lost_commits, stored_cluster};
 pub use join::{JoinError, OnProgress};
 use mailboxes::Mailboxes;
-pub use recovery::{RecoverError, check_member, check_recovery, recover, stored_home};
+pub use recovery::{RecoverError, check_recovery, recover, stored_home};
 pub use restore::{InitialState, restore};
 pub use start::check_settings;
 

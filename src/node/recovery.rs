@@ -18,7 +18,9 @@ use crate::env::Env;
 use crate::hlc::Hlc;
 use crate::machine::{NewMachine, Recovery};
 use crate::map::{ClusterMap, MapCommand, MapOutcome};
-use crate::node::inspect::{LogEnd, newest_map, newest_members, newest_state, open_for_inspection, open_stopped};
+use crate::node::inspect::{
+    LogEnd, StoredCluster, newest_map, newest_members, newest_state, open_for_inspection, open_stopped,
+};
 use crate::node::map::founding;
 use crate::raft::{Entry, HardState, Persist};
 use crate::storage::{self, Home, LogWrite, Opened, Purpose, StorageError};
@@ -34,7 +36,7 @@ pub enum RecoverError {
     /// The node is not a member of its cluster.
     #[error(
         "node {0} cannot be recovered: it was removed from its cluster, or had not finished joining. Recover another node. If there is none, \
-         use `kapu restore` with a backup"
+         use `kapu restore` with a backup. Without a backup, see \"The majority died\" in OPERATIONS.md"
     )]
     NotMember(NodeId),
     /// The node is not a voter.
@@ -128,29 +130,17 @@ pub(super) async fn rewrite<E: From<StorageError>>(
 /// As [`recover`].
 pub async fn check_recovery(env: &Env, machines: &NewMachine) -> Result<(), RecoverError> {
     let home = stored_home(env)?;
-    check_member(env, &home).await?;
     let opened = open_for_inspection(env, &home)?;
-    let result = check_partitions(&opened, &home, machines);
+    let result = check_member(&opened, &home).and_then(|()| check_partitions(&opened, &home, machines));
     opened.close().await;
     result
 }
 
-/// The first step of [`check_recovery`]: checks that the node is a member of its cluster, as far as it has stored that.
-///
-/// # Errors
-/// As [`recover`].
-pub async fn check_member(env: &Env, home: &Home) -> Result<(), RecoverError> {
-    let (id, opened) = (home.node_id, open_for_inspection(env, home)?);
-    let map = newest_map(&opened, PartitionId::system(home.partitions));
-    let members = newest_members(&opened, id, home.partitions);
-    opened.close().await;
-    let (map, members) = (map?, members?);
-    // A node leaves the map before it leaves the system partition.
-    let has_left = map.is_founded() && !map.nodes.contains_key(&id);
-    if has_left || members.standing(id).is_none() {
-        return Err(RecoverError::NotMember(id));
+fn check_member(opened: &Opened, home: &Home) -> Result<(), RecoverError> {
+    match StoredCluster::read(opened, home)?.is_member {
+        true => Ok(()),
+        false => Err(RecoverError::NotMember(home.node_id)),
     }
-    Ok(())
 }
 
 fn check_partitions(opened: &Opened, home: &Home, machines: &NewMachine) -> Result<(), RecoverError> {

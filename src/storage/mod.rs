@@ -40,6 +40,7 @@ pub use self::open::{Home, Identity, Opened, Options, Purpose, admit, file_names
 pub use self::origin::{Founded, Origin};
 pub use self::recovery::{
     begin_recovery, end_recovery, is_recovering, is_refused_by_any_peer, remember_first_token, stored_first_token,
+    was_removed,
 };
 use crate::hlc::Hlc;
 use crate::machine::Row;
@@ -89,6 +90,9 @@ pub enum Fact {
     Doubted(BTreeSet<NodeId>),
     /// Why the cluster refuses this disk permanently, and what to do. The store cannot be opened again.
     Refused(String),
+    /// A peer has said that the cluster has removed this node. Only `kapu recover` reads it, so a custom storage need
+    /// not keep it.
+    Removed,
     /// The commands and formats that the cluster uses. A version that does not support them cannot open the store.
     Level(FeatureLevel),
 }

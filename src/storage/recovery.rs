@@ -54,6 +54,14 @@ pub fn is_refused_by_any_peer(env: &Env) -> Result<bool, StorageError> {
     change_meta(env, |meta| Ok(meta.refusal()?.is_some() || !meta.doubts()?.is_empty()))
 }
 
+/// Whether a peer has said that the cluster has removed the node of the directory. Its log may not show that.
+///
+/// # Errors
+/// As [`super::open()`].
+pub fn was_removed(env: &Env) -> Result<bool, StorageError> {
+    change_meta(env, |meta| meta.was_removed())
+}
+
 /// Starts the recovery, or continues an interrupted one. Returns the id of the new cluster.
 ///
 /// # Errors
@@ -77,6 +85,7 @@ pub fn begin_recovery(env: &Env) -> Result<ClusterId, StorageError> {
 pub fn end_recovery(env: &Env, cluster: ClusterId) -> Result<(), StorageError> {
     change_meta(env, |meta| {
         meta.set_origin(&Origin::Member(Founded::before(cluster)))?;
+        meta.set_removed(false)?;
         meta.set_recovering(None)
     })
 }

@@ -21,7 +21,7 @@ pub const PARTITIONS: u32 = 4;
 /// Timeout for the status of one node. With the most partitions, a debug build needs 0.6 s on an idle machine.
 const ASK: Duration = Duration::from_secs(2);
 /// Timeout for a change of members.
-const CHANGE: &str = "60s";
+pub const CHANGE: &str = "60s";
 
 /// An unused loopback address. Its port is below the range that the system uses for clients, so it stays free while a
 /// node restarts.

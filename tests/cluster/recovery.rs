@@ -6,7 +6,7 @@ use kapu::client::Client;
 use kapu::types::{FeatureLevel, NodeId};
 use rustix::process::Signal;
 
-use crate::harness::Cluster;
+use crate::harness::{CHANGE, Cluster};
 use crate::ledger::HELD;
 use crate::process::{run, stderr, until};
 use crate::requests::{holder, must_lock, name, owner};
@@ -163,6 +163,49 @@ async fn a_removed_node_is_not_recovered() {
     let output = recover(&cluster, NodeId(2), &["--yes", "--first-token=7000"]).await;
     let (code, words) = (output.status.code(), stderr(&output));
     assert!(code == Some(1) && words.contains("it was removed"), "{words}");
+}
+
+/// Symptom: an outdated disk was recovered without a warning. Cause: its node had learned of its removal only from the
+/// refusal of a peer, and had not stored that.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_warns_of_a_node_that_was_removed_while_it_was_down() {
+    let (mut cluster, removed) = (Cluster::start(3).await, NodeId(3));
+    cluster.kill(removed);
+    let output = cluster.run_kapu(&["node", "remove", "3", "--timeout", CHANGE]).await;
+    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+    cluster.start_node(removed);
+    assert_eq!(cluster.exit(removed).await, Some(0), "{}", cluster.log(removed));
+    let is_warned = async |cluster: &Cluster, code| {
+        let output = recover(cluster, removed, &["--yes"]).await;
+        assert_eq!(output.status.code(), Some(code), "{}", stderr(&output));
+        stderr(&output).contains("WARNING: node 3 was removed")
+    };
+    assert!(is_warned(&cluster, 1).await, "before the operator stops the cluster");
+    for id in [NodeId(1), NodeId(2)] {
+        cluster.kill(id);
+    }
+    assert!(is_warned(&cluster, 0).await, "it may be the last disk");
+    assert!(!is_warned(&cluster, 0).await, "it is a member of the new cluster");
+}
+
+/// Symptom: the error supposed that the running cluster was empty, and advised to move its data away.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_recovery_recognizes_the_first_cluster() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.acquainted(4).await;
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    let output = recover(&cluster, NodeId(3), &["--yes"]).await;
+    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+    for id in [NodeId(1), NodeId(2)] {
+        cluster.start_node(id);
+    }
+    cluster.ready().await;
+    let output = recover(&cluster, NodeId(3), &["--yes"]).await;
+    let (code, words) = (output.status.code(), stderr(&output));
+    assert!(
+        code == Some(1) && words.contains("This data was recovered or restored from that cluster"),
+        "{words}"
+    );
 }
 
 /// Symptom: `LeaseTimeToLive` showed the lease of etcd with its locks, so its client believed that it still led.

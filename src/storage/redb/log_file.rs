@@ -219,6 +219,7 @@ impl LogFile {
                     Fact::Origin(origin) => meta.set_origin(origin)?,
                     Fact::Doubted(members) => meta.set_doubts(members)?,
                     Fact::Refused(reason) => meta.set_refusal(Some(reason))?,
+                    Fact::Removed => meta.set_removed(true)?,
                     Fact::Level(level) => meta.set_level(*level)?,
                 }
             }

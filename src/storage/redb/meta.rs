@@ -33,6 +33,8 @@ const LIVES: &str = "lives";
 const DOUBTED: &str = "doubted_by";
 /// Why the cluster refuses this disk permanently.
 const REFUSED: &str = "refused";
+/// A peer has said that the cluster has removed this node.
+const REMOVED: &str = "removed";
 /// In the log's file: the id of the cluster that is being recovered from this directory.
 const RECOVERING: &str = "recovering";
 /// In the log's file: the state of the node in its cluster, one of the next three values.
@@ -279,6 +281,25 @@ impl<'t> Meta<'t> {
         match reason {
             Some(reason) => self.set(REFUSED, reason),
             None => self.remove(REFUSED),
+        }
+    }
+
+    /// Whether a peer has said that the cluster has removed this node.
+    ///
+    /// # Errors
+    /// [`StorageError`] if redb fails.
+    pub fn was_removed(&self) -> Result<bool, StorageError> {
+        Ok(self.get(REMOVED)?.is_some())
+    }
+
+    /// Stores whether the cluster has removed this node.
+    ///
+    /// # Errors
+    /// [`StorageError`] if redb fails.
+    pub fn set_removed(&mut self, was_removed: bool) -> Result<(), StorageError> {
+        match was_removed {
+            true => self.set(REMOVED, "yes"),
+            false => self.remove(REMOVED),
         }
     }
 
