@@ -206,11 +206,13 @@ impl Inbound {
     }
 
     fn check(&self, header: &FrameHeader) -> Result<Acceptance, RefusalReason> {
-        self.check_receiver(header)?;
-        match self.gate.check(header) {
+        match self.check_receiver(header).and_then(|()| self.gate.check(header)) {
             Ok(Relation::Founder) => return Ok(Acceptance::Founder),
             Ok(Relation::Member) => {}
-            Err(RefusalReason::OtherCluster) if self.roster.succeeds(header.cluster_id) => {
+            // The earlier cluster may know this address under another node id: a restored node is always node 1.
+            Err(RefusalReason::OtherCluster | RefusalReason::OtherNode(_) | RefusalReason::SameId)
+                if self.roster.succeeds(header.cluster_id) =>
+            {
                 let known = &mut self.lock().old_cluster_addresses;
                 if known.len() < limits::OLD_CLUSTER_ADDRESSES_MAX {
                     known.insert(header.node.client_address.clone());

@@ -214,6 +214,20 @@ fn a_frame_that_is_not_for_this_node_is_refused() {
     assert!(delivered.0.lock().unwrap().is_empty());
 }
 
+/// Symptom: a restored node and the old cluster granted the same lock, although the old nodes called it. Cause: a
+/// restored node is always node 1, and the node ids were checked before the cluster id.
+#[test]
+fn a_node_of_an_earlier_cluster_is_recognized_with_any_node_ids() {
+    for (from, to) in [(2, 3), (1, 3), (1, 1)] {
+        let (inbound, _) = inbound();
+        let reason = refusal(&inbound, |header| {
+            (header.cluster_id, header.from, header.to) = (PREDECESSOR, NodeId(from), NodeId(to));
+        });
+        assert_eq!(reason, RefusalReason::Recovered);
+        assert_eq!(inbound.old_cluster_addresses(), ["client-2:2070"]);
+    }
+}
+
 #[test]
 fn a_removed_node_is_refused_with_the_reason() {
     let (inbound, delivered) = inbound();
