@@ -24,7 +24,7 @@ pub fn needed_nodes(view: &ClusterView) -> Option<String> {
         .collect();
     (!needed.is_empty() && !view.is_ready()).then(|| format!(
         "partitions without a leader have replicas on node {}. Start these nodes again, and keep their data directories. Only if their disks \
-         are lost, see \"The majority died\" in OPERATIONS.md", list_nodes(&needed)
+         are lost, see `kapu recover --help` and \"The majority died\" in OPERATIONS.md", list_nodes(&needed)
     ))
 }
 

@@ -16,7 +16,8 @@ use crate::env::Env;
 use crate::limits;
 use crate::network::GrpcNetwork;
 use crate::node::{
-    RecoverError, check_recovery, last_entries, longest_grant, lost_commits, recover, stored_cluster, stored_home,
+    RecoverError, check_member, check_recovery, last_entries, longest_grant, lost_commits, recover, stored_cluster,
+    stored_home,
 };
 use crate::raft::Position;
 use crate::security::Credentials;
@@ -63,20 +64,17 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     }
     let env = seams::node_env(GrpcNetwork::default(), &args.data_dir)?;
     let home = stored_home(&env).map_err(refuse)?;
-    let cluster = stored_cluster(&env, &home).await.map_err(refuse)?;
-    // Before any advice to stop the other nodes.
-    if !cluster.is_member {
-        return Err(refuse(RecoverError::NotMember(home.node_id)));
-    }
-    warn_if_removed(&env, &home).map_err(refuse)?;
+    let old_cluster = stored_cluster(&env, &home).await.map_err(refuse)?;
+    // This comes first, so that nobody is advised to stop a healthy cluster.
+    check_member(&old_cluster, home.node_id).map_err(refuse)?;
+    let was_removed = storage::was_removed(&env).map_err(refuse)?;
     let old = OldCluster {
         name: &home.cluster,
         id: home.cluster_id,
-        predecessors: &cluster.predecessors,
-        nodes: cluster.others,
+        predecessors: &old_cluster.predecessors,
+        nodes: old_cluster.others,
         data_dir: &args.data_dir,
-        advice: "If a majority of the nodes can be started, start them instead. Otherwise stop all nodes, and run this command again: it \
-                 shows which node to recover",
+        advice: advice_if_running(was_removed),
     };
     old.check_stopped(credentials).await?;
     let last = last_entries(&env, &home).await.map_err(refuse)?;
@@ -99,6 +97,9 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     }
     let machines = service::machines(first_token.unwrap_or(FencingToken(1)));
     check_recovery(&env, &machines).await.map_err(refuse)?;
+    if was_removed {
+        warn_of_removal(&home);
+    }
     if args.dry_run {
         note("this node can be recovered. To recover it, run this command without --dry-run");
         return Ok(Exit::Yes);
@@ -119,19 +120,31 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     Ok(Exit::Yes)
 }
 
-/// This is no error: the node has the state from before its removal, and its disk may be the last one.
-fn warn_if_removed(env: &Env, home: &Home) -> Result<(), StorageError> {
-    if storage::was_removed(env)? {
-        note(format_args!(
-            "WARNING: node {} was removed from its cluster, so it lacks all later locks. That cluster may still run on nodes that this one \
-             does not know. Recover this node only if the cluster is lost, and no other disk or newer backup is left",
-            home.node_id
-        ));
+/// What to do if a node of the old cluster runs.
+const fn advice_if_running(was_removed: bool) -> &'static str {
+    match was_removed {
+        true => {
+            "This node was removed from that cluster. Check the cluster with `kapu status`, and recover one of its members if that is needed. \
+             To use this machine again, give it an empty data directory and --join"
+        }
+        false => {
+            "If a majority of the nodes can be started, start them instead. Otherwise stop all nodes, and run this command again: it \
+             shows which node to recover"
+        }
     }
-    Ok(())
 }
 
-/// Prints each sign that the data directory is not the best one to recover.
+/// A node that was removed while it was down has kept its replicas. It may be recovered, because its disk may be the
+/// last one.
+fn warn_of_removal(home: &Home) {
+    note(format_args!(
+        "WARNING: node {} was removed from its cluster, and lacks all locks that were granted after that. The cluster may still run on \
+         nodes that were added later. Recover this node only if the cluster is lost, and no other disk or newer backup is left",
+        home.node_id
+    ));
+}
+
+/// Prints the other signs that the data directory is not the best one to recover.
 async fn warn_if_damaged_or_outdated(env: &Env, home: &Home) -> Result<(), StorageError> {
     if let Some(reason) = lost_commits(env, home).await? {
         note(format_args!(

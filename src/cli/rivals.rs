@@ -34,9 +34,7 @@ use crate::wire::ONLY_FOR_PEERS;
 const OLD_NODES: &str = "old-nodes";
 /// Marks a line of that file: a rival was found at this address.
 const FOUND: &str = " found";
-/// What to do if two clusters have granted locks.
-const KEEP_ONE: &str = "Keep the cluster that your clients have used last, and stop the other one. When you no longer need its data, add its \
-                        machines with empty data directories and --join";
+const IF_BOTH_GRANTED: &str = "If both have granted locks, see \"Two clusters have run\" in OPERATIONS.md";
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 const MAP_CHECK_EVERY: Duration = Duration::from_millis(10);
 
@@ -119,14 +117,11 @@ impl OldCluster<'_> {
             format!(
                 "the cluster was already recovered or restored as {cluster}. Add this machine to it, with an empty data directory: kapu serve --join {address}"
             )
-        } else if self.predecessors.contains(&cluster) {
+        } else if let Some(relation) = self.relation_to(found) {
             format!(
-                "node {node} of cluster {cluster} runs at {address}. This data was recovered or restored from that cluster, and belongs to cluster {}. {KEEP_ONE}",
-                self.id
-            )
-        } else if found.predecessors.iter().any(|id| self.predecessors.contains(id)) {
-            format!(
-                "one cluster was recovered or restored twice: as {cluster}, which runs at {address}, and as {}, which this data belongs to. {KEEP_ONE}",
+                "node {node} of cluster {cluster} runs at {address}. This data belongs to cluster {}. {relation}. If your clients have used the running \
+                 cluster last, keep it, and add this machine with an empty data directory and --join. Otherwise stop all its nodes, and run this \
+                 command again. {IF_BOTH_GRANTED}",
                 self.id
             )
         } else {
@@ -134,6 +129,15 @@ impl OldCluster<'_> {
                 "another cluster with the same name, {cluster}, runs at {address}. If the old nodes have founded it on empty disks, stop all of them, and move their data directories away"
             )
         }
+    }
+
+    /// How an earlier recovery or restore connects this cluster with that of `found`.
+    fn relation_to(&self, found: &NodeStatus) -> Option<&'static str> {
+        if self.predecessors.contains(&found.cluster_id) {
+            return Some("It was recovered or restored from the running cluster");
+        }
+        let has_same_origin = found.predecessors.iter().any(|id| self.predecessors.contains(id));
+        has_same_origin.then_some("Both were recovered or restored from the same cluster")
     }
 
     /// Stores the addresses for [`watch`].
@@ -285,7 +289,9 @@ async fn search(
                 tracing::warn!("cannot write {}: {error}", file.display());
             }
             let why = format!(
-                "this node was restored or recovered, but {rival} runs at {address}, and both may grant the same locks. {KEEP_ONE}. Only if no client can ever reach both: \
+                "this node was restored or recovered, but {rival} runs at {address}, and both may grant the same locks. Keep the cluster \
+                 that your clients have used last, and stop the other one. {IF_BOTH_GRANTED}. When you no longer need the data of the stopped \
+                 cluster, add its machines with empty data directories and --join. Only if no client can ever reach both: \
                  block the other cluster at the peer port of this node, delete the file {}, and start this node again",
                 file.display()
             );
@@ -391,8 +397,8 @@ mod tests {
         assert!(living.contains("node 2 of the old cluster runs at b:1"), "{living}");
         let successor = objection("kapu", 9, &[8, 7]).unwrap();
         assert!(successor.contains("kapu serve --join b:1"), "{successor}");
-        assert!(objection("kapu", 6, &[]).unwrap().contains("from that cluster"));
-        assert!(objection("kapu", 8, &[6]).unwrap().contains("twice"));
+        assert!(objection("kapu", 6, &[]).unwrap().contains("from the running"));
+        assert!(objection("kapu", 8, &[6]).unwrap().contains("from the same"));
         assert!(objection("kapu", 8, &[5]).unwrap().contains("the same name"));
         assert_eq!((objection("kapu", 0, &[]), objection("other", 8, &[5])), (None, None));
     }

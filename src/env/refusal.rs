@@ -131,9 +131,9 @@ impl fmt::Display for Refusal {
             ),
             RefusalReason::Recovered => write!(
                 f,
-                "the cluster of node {sender} was recovered on node {by} as cluster {cluster}, and node {sender} still runs: both clusters may grant \
+                "the cluster of node {sender} was recovered or restored as cluster {cluster}, and node {sender} still runs: both clusters may grant \
                  the same locks. Keep the cluster that your clients have used last, and stop the other one. Delete no data directory \
-                 until you are sure"
+                 until you are sure. See \"Two clusters have run\" in OPERATIONS.md"
             ),
         }
     }

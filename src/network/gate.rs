@@ -307,6 +307,7 @@ impl Gate {
         } else if refusal.cluster != cluster {
             // A different cluster uses the address of the peer, so its refusal does not matter.
         } else if refusal.reason == RefusalReason::Removed {
+            // It is written before the storage closes. A crash until then loses only a warning of `kapu recover`.
             (self.0.remember)(Fact::Removed, Box::new(|| ()));
             (self.0.on_end)(End::Removed);
         } else if refusal.is_about_disk() {

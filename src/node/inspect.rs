@@ -29,11 +29,12 @@ pub enum KnownAddress {
 /// What a data directory says about its cluster. The cluster may have changed since then.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredCluster {
-    /// Whether the node of the directory is a member.
+    /// Whether the stored map and members contain this node. They still do if it was removed while it was down; see
+    /// [`storage::was_removed`].
     pub is_member: bool,
     /// The other nodes.
     pub others: BTreeMap<NodeId, KnownAddress>,
-    /// The clusters that it was recovered or restored from.
+    /// The clusters that this cluster was recovered or restored from.
     pub predecessors: Vec<ClusterId>,
 }
 

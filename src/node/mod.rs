@@ -140,7 +140,7 @@ pub use handle::NodeHandle;
 pub use inspect::{KnownAddress, StoredCluster, last_entries, longest_grant, lost_commits, stored_cluster};
 pub use join::{JoinError, OnProgress};
 use mailboxes::Mailboxes;
-pub use recovery::{RecoverError, check_recovery, recover, stored_home};
+pub use recovery::{RecoverError, check_member, check_recovery, recover, stored_home};
 pub use restore::{InitialState, restore};
 pub use start::check_settings;
 

@@ -36,7 +36,7 @@ pub enum RecoverError {
     /// The node is not a member of its cluster.
     #[error(
         "node {0} cannot be recovered: it was removed from its cluster, or had not finished joining. Recover another node. If there is none, \
-         use `kapu restore` with a backup. Without a backup, see \"The majority died\" in OPERATIONS.md"
+         use `kapu restore` with a backup. Without a backup, see \"No node can be recovered\" in OPERATIONS.md"
     )]
     NotMember(NodeId),
     /// The node is not a voter.
@@ -131,19 +131,21 @@ pub(super) async fn rewrite<E: From<StorageError>>(
 pub async fn check_recovery(env: &Env, machines: &NewMachine) -> Result<(), RecoverError> {
     let home = stored_home(env)?;
     let opened = open_for_inspection(env, &home)?;
-    let result = check_member(&opened, &home).and_then(|()| check_partitions(&opened, &home, machines));
+    let result = check_partitions(&opened, &home, machines);
     opened.close().await;
     result
 }
 
-fn check_member(opened: &Opened, home: &Home) -> Result<(), RecoverError> {
-    match StoredCluster::read(opened, home)?.is_member {
-        true => Ok(()),
-        false => Err(RecoverError::NotMember(home.node_id)),
-    }
+/// The part of [`check_recovery`] that refuses a node which is not a member of its `cluster`.
+///
+/// # Errors
+/// [`RecoverError::NotMember`].
+pub fn check_member(cluster: &StoredCluster, node: NodeId) -> Result<(), RecoverError> {
+    cluster.is_member.then_some(()).ok_or(RecoverError::NotMember(node))
 }
 
 fn check_partitions(opened: &Opened, home: &Home, machines: &NewMachine) -> Result<(), RecoverError> {
+    check_member(&StoredCluster::read(opened, home)?, home.node_id)?;
     let mut lacks_some = false;
     for partition in (0..home.partitions).map(PartitionId) {
         if !LogEnd::read(opened, home.node_id, home.partitions, partition)?.is_complete {

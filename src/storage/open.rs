@@ -83,7 +83,7 @@ pub struct Home {
 /// - `origin` is [`Origin::New`] at first. As long as that is so, `initial_membership` is [`Identity::membership`];
 ///   after that it never changes.
 /// - The facts that were passed to `remember` are in `origin`, `peers` and `doubts` at the next start. After a
-///   [`super::Fact::Refused`], the storage cannot be opened again.
+///   [`super::Fact::Refused`], the storage cannot be opened again. [`super::Fact::Removed`] may be dropped.
 ///
 /// [`super::conformance::facts`] tests all of this.
 pub struct Opened {

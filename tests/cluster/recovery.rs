@@ -68,7 +68,7 @@ async fn the_last_node_of_three_goes_on_alone_and_the_others_cannot_come_back() 
     until("the nodes of the old cluster are refused and say why", async || {
         cluster.check_running();
         let log = cluster.log(NodeId(1));
-        log.contains("was recovered on node 3 as cluster").then_some(())
+        log.contains("was recovered or restored as cluster").then_some(())
     })
     .await;
     let found = holder(&client, &name("new")).await;
@@ -175,17 +175,22 @@ async fn a_recovery_warns_of_a_node_that_was_removed_while_it_was_down() {
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
     cluster.start_node(removed);
     assert_eq!(cluster.exit(removed).await, Some(0), "{}", cluster.log(removed));
-    let is_warned = async |cluster: &Cluster, code| {
-        let output = recover(cluster, removed, &["--yes"]).await;
-        assert_eq!(output.status.code(), Some(code), "{}", stderr(&output));
-        stderr(&output).contains("WARNING: node 3 was removed")
-    };
-    assert!(is_warned(&cluster, 1).await, "before the operator stops the cluster");
+    let output = recover(&cluster, removed, &["--yes"]).await;
+    let (code, words) = (output.status.code(), stderr(&output));
+    assert!(code == Some(1) && words.contains("This node was removed"), "{words}");
     for id in [NodeId(1), NodeId(2)] {
         cluster.kill(id);
     }
-    assert!(is_warned(&cluster, 0).await, "it may be the last disk");
-    assert!(!is_warned(&cluster, 0).await, "it is a member of the new cluster");
+    // After the first recovery, it is a member of the new cluster.
+    for is_warned in [true, false] {
+        let output = recover(&cluster, removed, &["--yes"]).await;
+        let (code, words) = (output.status.code(), stderr(&output));
+        assert_eq!(
+            (code, words.contains("WARNING: node 3 was removed")),
+            (Some(0), is_warned),
+            "{words}"
+        );
+    }
 }
 
 /// Symptom: the error supposed that the running cluster was empty, and advised to move its data away.
@@ -202,10 +207,7 @@ async fn a_second_recovery_recognizes_the_first_cluster() {
     cluster.ready().await;
     let output = recover(&cluster, NodeId(3), &["--yes"]).await;
     let (code, words) = (output.status.code(), stderr(&output));
-    assert!(
-        code == Some(1) && words.contains("This data was recovered or restored from that cluster"),
-        "{words}"
-    );
+    assert!(code == Some(1) && words.contains("from the running cluster"), "{words}");
 }
 
 /// Symptom: `LeaseTimeToLive` showed the lease of etcd with its locks, so its client believed that it still led.

@@ -5,7 +5,9 @@
 //! The log's file also contains the last known disk and incarnation of each peer, so that the same is detected for
 //! peers.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod refusals;
+
+use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use redb::{ReadableTable as _, Table, TableDefinition, WriteTransaction};
@@ -29,12 +31,6 @@ const INITIAL_MEMBERSHIP: &str = "initial_membership";
 const LOG_ENGINE: &str = "log_engine";
 /// The last incarnations of the node on this disk, in order, each with its last group commit.
 const LIVES: &str = "lives";
-/// The members that refuse this disk.
-const DOUBTED: &str = "doubted_by";
-/// Why the cluster refuses this disk permanently.
-const REFUSED: &str = "refused";
-/// A peer has said that the cluster has removed this node.
-const REMOVED: &str = "removed";
 /// In the log's file: the id of the cluster that is being recovered from this directory.
 const RECOVERING: &str = "recovering";
 /// In the log's file: the state of the node in its cluster, one of the next three values.
@@ -265,44 +261,6 @@ impl<'t> Meta<'t> {
         })
     }
 
-    /// Why the cluster has refused this disk permanently.
-    ///
-    /// # Errors
-    /// [`StorageError`] if redb fails.
-    pub fn refusal(&self) -> Result<Option<String>, StorageError> {
-        self.get(REFUSED)
-    }
-
-    /// Stores why the cluster refuses this disk permanently. `None` deletes the refusal.
-    ///
-    /// # Errors
-    /// [`StorageError`] if redb fails.
-    pub fn set_refusal(&mut self, reason: Option<&str>) -> Result<(), StorageError> {
-        match reason {
-            Some(reason) => self.set(REFUSED, reason),
-            None => self.remove(REFUSED),
-        }
-    }
-
-    /// Whether a peer has said that the cluster has removed this node.
-    ///
-    /// # Errors
-    /// [`StorageError`] if redb fails.
-    pub fn was_removed(&self) -> Result<bool, StorageError> {
-        Ok(self.get(REMOVED)?.is_some())
-    }
-
-    /// Stores whether the cluster has removed this node.
-    ///
-    /// # Errors
-    /// [`StorageError`] if redb fails.
-    pub fn set_removed(&mut self, was_removed: bool) -> Result<(), StorageError> {
-        match was_removed {
-            true => self.set(REMOVED, "yes"),
-            false => self.remove(REMOVED),
-        }
-    }
-
     /// The new cluster that is being created from this directory; `None` if there is no recovery in progress.
     ///
     /// # Errors
@@ -322,26 +280,6 @@ impl<'t> Meta<'t> {
             Some(cluster) => self.set(RECOVERING, &text(cluster)),
             None => self.remove(RECOVERING),
         }
-    }
-
-    /// The members that refuse this disk, as far as this node knows.
-    ///
-    /// # Errors
-    /// [`StorageError`] if redb fails, or if the row is damaged.
-    pub fn doubts(&self) -> Result<BTreeSet<NodeId>, StorageError> {
-        let text = self.get(DOUBTED)?.unwrap_or_default();
-        let members = text.split(',').filter(|member| !member.is_empty());
-        let members: Result<_, _> = members.map(|member| member.parse().map(NodeId)).collect();
-        members.map_err(|_| self.database.corrupt(format!("its {DOUBTED} is {text:?}")))
-    }
-
-    /// Stores the members that refuse this disk.
-    ///
-    /// # Errors
-    /// [`StorageError`] if redb fails.
-    pub fn set_doubts(&mut self, members: &BTreeSet<NodeId>) -> Result<(), StorageError> {
-        let members: Vec<_> = members.iter().map(ToString::to_string).collect();
-        self.set(DOUBTED, &members.join(","))
     }
 
     /// The stored incarnations of all peers.
