@@ -337,8 +337,8 @@ pub const REMOVAL_CHECK_MS_MAX: u64 = 1_000;
 /// The maximum number of earlier incarnations that a node stores, and sends at the start of each connection to a peer.
 /// A peer that was off during more restarts than this accepts any later incarnation with a higher commit counter.
 pub const EARLIER_LIVES_MAX: usize = 1_024;
-/// A recovered node remembers the addresses of at most this number of old nodes that have called it.
-pub const OLD_CLUSTER_ADDRESSES_MAX: usize = 16;
+/// A node remembers the addresses of at most this number of callers from other clusters with the same name.
+pub const FOREIGN_CALLERS_MAX: usize = 16;
 /// The maximum number of terms that an election skips, at random. So the terms of two histories differ, if a majority
 /// of the disks was replaced by old copies, and a replica detects that its committed entries are not those of the
 /// leader. 2^48 elections are possible.

@@ -36,6 +36,7 @@ const OLD_NODES: &str = "old-nodes";
 const FOUND: &str = " found";
 const IF_BOTH_GRANTED: &str = "If both have granted locks, see \"Two clusters have run\" in OPERATIONS.md";
 const CHECK_EVERY: Duration = Duration::from_secs(5);
+const CALLERS_CHECK_EVERY: Duration = Duration::from_millis(100);
 const MAP_CHECK_EVERY: Duration = Duration::from_millis(10);
 
 /// The cluster that is being replaced.
@@ -246,7 +247,8 @@ async fn ask_others(
 pub async fn watch(node: NodeHandle, data_dir: &Path, credentials: Credentials, warnings: &Warnings) -> Failure {
     let mut is_start = true;
     loop {
-        let is_needed = data_dir.join(OLD_NODES).exists() || !node.old_cluster_addresses().is_empty();
+        let is_successor = !node.map().predecessors.is_empty();
+        let is_needed = data_dir.join(OLD_NODES).exists() || is_successor && !node.foreign_callers().is_empty();
         if is_needed && let Err(failure) = search(&node, data_dir, credentials.clone(), warnings, is_start).await {
             return failure;
         }
@@ -272,7 +274,8 @@ async fn search(
     }
     for round in 0_u64.. {
         // The disk may be so old that it does not know the nodes that still run.
-        let addresses = BTreeSet::from_iter(known.keys().cloned().chain(node.old_cluster_addresses()));
+        let callers = node.foreign_callers();
+        let addresses = BTreeSet::from_iter(known.keys().chain(&callers).cloned());
         let (replies, own) = (ask_others(&client, addresses, config).await, node.status());
         let (map, mut warning) = (node.map(), None);
         let is_alone = map.nodes.len() <= 1;
@@ -311,11 +314,19 @@ async fn search(
         if is_over {
             break;
         }
-        SystemClock.sleep(CHECK_EVERY).await;
+        await_next_round(node, &callers).await;
     }
     // If the file stays, the next search deletes it.
     drop(fs::remove_file(file));
     Ok(())
+}
+
+/// A node that is not among the `callers` is asked at once: a short pause may be over before [`CHECK_EVERY`].
+async fn await_next_round(node: &NodeHandle, callers: &[String]) {
+    let deadline = SystemClock.now() + CHECK_EVERY;
+    while SystemClock.now() < deadline && node.foreign_callers() == callers {
+        SystemClock.sleep(CALLERS_CHECK_EVERY).await;
+    }
 }
 
 /// What kind of rival has sent `reply`, and whether it may grant locks now.

@@ -42,8 +42,8 @@ struct State {
     peers: BTreeMap<NodeId, Peer>,
     /// The latest refusal of each sender, to log each one once.
     refusals: BTreeMap<NodeId, Refusal>,
-    /// The client addresses of senders in a cluster that this one was recovered from.
-    old_cluster_addresses: BTreeSet<String>,
+    /// The client addresses of senders in another cluster with the same name.
+    foreign_callers: BTreeSet<String>,
 }
 
 /// The state of a peer.
@@ -99,7 +99,7 @@ impl Inbound {
         let state = State {
             peers: met.into_iter().map(known).collect(),
             refusals: BTreeMap::new(),
-            old_cluster_addresses: BTreeSet::new(),
+            foreign_callers: BTreeSet::new(),
         };
         Self {
             own,
@@ -124,10 +124,10 @@ impl Inbound {
         self.lock().peers.get(&peer)?.durable
     }
 
-    /// The client addresses of the senders that were refused because their cluster was recovered as this one.
+    /// The client addresses of the senders in another cluster with the same name.
     #[must_use]
-    pub fn old_cluster_addresses(&self) -> Vec<String> {
-        self.lock().old_cluster_addresses.iter().cloned().collect()
+    pub fn foreign_callers(&self) -> Vec<String> {
+        self.lock().foreign_callers.iter().cloned().collect()
     }
 
     fn is_silent(&self, peer: NodeId) -> bool {
@@ -159,6 +159,10 @@ impl Inbound {
             let is_foreign = ![ClusterId::default(), self.gate.cluster()].contains(&frame.header.cluster_id);
             if is_foreign && reason != RefusalReason::OtherName {
                 self.gate.note_caller(&frame.header, self.roster.is_alone());
+                let callers = &mut self.lock().foreign_callers;
+                if callers.len() < limits::FOREIGN_CALLERS_MAX {
+                    callers.insert(frame.header.node.client_address.clone());
+                }
             }
             let refusal = self.refusal(peer, reason);
             if refusal.is_about_disk() {
@@ -213,10 +217,6 @@ impl Inbound {
             Err(RefusalReason::OtherCluster | RefusalReason::OtherNode(_) | RefusalReason::SameId)
                 if self.roster.succeeds(header.cluster_id) =>
             {
-                let known = &mut self.lock().old_cluster_addresses;
-                if known.len() < limits::OLD_CLUSTER_ADDRESSES_MAX {
-                    known.insert(header.node.client_address.clone());
-                }
                 return Err(RefusalReason::Recovered);
             }
             Err(RefusalReason::Founded { .. }) => {

@@ -39,10 +39,10 @@ impl NodeHandle {
         self.0.inbound.address(peer)
     }
 
-    /// The client addresses of nodes that have called this one from a cluster that it was recovered from.
+    /// The client addresses of nodes that have called this one from another cluster with the same name.
     #[must_use]
-    pub fn old_cluster_addresses(&self) -> Vec<String> {
-        self.0.inbound.old_cluster_addresses()
+    pub fn foreign_callers(&self) -> Vec<String> {
+        self.0.inbound.foreign_callers()
     }
 
     /// The leader of a partition, if this node knows one. It needs no replica for that.

@@ -204,7 +204,6 @@ fn a_frame_that_is_not_for_this_node_is_refused() {
     assert_eq!(other, RefusalReason::OtherCluster);
     let earlier = refusal(&inbound, |header| header.cluster_id = PREDECESSOR);
     assert_eq!(earlier, RefusalReason::Recovered);
-    assert_eq!(inbound.old_cluster_addresses(), ["client-2:2070"]);
     let misled = refusal(&inbound, |header| header.to = NodeId(3));
     assert_eq!(misled, RefusalReason::OtherNode(NodeId(3)));
     let twin = refusal(&inbound, |header| header.from = NodeId(1));
@@ -224,8 +223,27 @@ fn a_node_of_an_earlier_cluster_is_recognized_with_any_node_ids() {
             (header.cluster_id, header.from, header.to) = (PREDECESSOR, NodeId(from), NodeId(to));
         });
         assert_eq!(reason, RefusalReason::Recovered);
-        assert_eq!(inbound.old_cluster_addresses(), ["client-2:2070"]);
+        assert_eq!(inbound.foreign_callers(), ["client-2:2070"]);
     }
+}
+
+/// Symptom: a restored node ignored the calls of a cluster that was recovered after the backup, and both granted the
+/// same lock.
+#[test]
+fn callers_from_any_other_cluster_with_the_same_name_are_remembered_up_to_a_limit() {
+    let (inbound, _) = inbound();
+    refusal(&inbound, |header| header.to = NodeId(3));
+    refusal(&inbound, |header| {
+        (header.cluster_name_hash, header.cluster_id) = (1, PREDECESSOR)
+    });
+    assert!(inbound.foreign_callers().is_empty());
+    for port in 0..=limits::FOREIGN_CALLERS_MAX {
+        refusal(&inbound, |header| {
+            header.cluster_id.0 += 1;
+            (header.to, header.node.client_address) = (NodeId(5), format!("other:{port}"));
+        });
+    }
+    assert_eq!(inbound.foreign_callers().len(), limits::FOREIGN_CALLERS_MAX);
 }
 
 #[test]
