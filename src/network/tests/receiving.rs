@@ -217,7 +217,7 @@ fn a_frame_that_is_not_for_this_node_is_refused() {
 /// restored node is always node 1, and the node ids were checked before the cluster id.
 #[test]
 fn a_node_of_an_earlier_cluster_is_recognized_with_any_node_ids() {
-    for (from, to) in [(2, 3), (1, 3), (1, 1)] {
+    for (from, to) in [(2, 1), (2, 3), (1, 3), (1, 1)] {
         let (inbound, _) = inbound();
         let reason = refusal(&inbound, |header| {
             (header.cluster_id, header.from, header.to) = (PREDECESSOR, NodeId(from), NodeId(to));
