@@ -71,6 +71,7 @@ def test_many_locks_and_a_restart(tmp_path):
 def use_rest(node, name):
     hold = {"resource": name, "owner": "a"}
     released = 0
+    # node.post would open a connection for each call.
     with requests.Session() as session:
         for _ in range(CYCLES):
             session.post(f"{node.url}/v1/lock", json=hold | {"ttl_ms": LONG_MS}, timeout=TIMEOUT)
