@@ -227,7 +227,8 @@ impl Roster for NodeRoster {
     }
 
     fn succeeds(&self, cluster: ClusterId) -> bool {
-        self.lock().map.predecessors.contains(&cluster)
+        // A recovered node starts with the map of the old cluster.
+        self.logged_map.predecessors.contains(&cluster) || self.lock().map.predecessors.contains(&cluster)
     }
 
     fn greeted(&self, node: NodeId) {
