@@ -2,7 +2,7 @@
 //!
 //! A rival is another cluster with the same name, at the addresses of the old nodes. It would grant the same locks. It
 //! may be the old cluster, an empty one that its nodes have founded, or a second new one. An operator may restore or
-//! recover on all machines before any of them runs, so the new node looks again while it runs.
+//! recover on all machines before any of them runs, so the new node looks again before it starts, and while it runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, Permissions};
@@ -17,16 +17,19 @@ use tokio::net::{TcpStream, lookup_host};
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
+use crate::cli::settings::ServeConfig;
 use crate::cli::warnings::Warnings;
 use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
 use crate::config::NodeConfig;
+use crate::env::Env;
 use crate::error::CallError;
 use crate::limits::CONNECT_TIMEOUT;
 use crate::map::ClusterMap;
-use crate::node::{KnownAddress, NodeHandle};
+use crate::node::{KnownAddress, NodeHandle, stored_cluster};
 use crate::security::Credentials;
 use crate::status::{NodeStatus, Topic};
+use crate::storage::{self, Home};
 use crate::types::{ClusterId, NodeId};
 use crate::wire::ONLY_FOR_PEERS;
 
@@ -141,7 +144,7 @@ impl OldCluster<'_> {
         has_same_origin.then_some("Both were recovered or restored from the same cluster")
     }
 
-    /// Stores the addresses for [`watch`].
+    /// Stores the addresses for [`check_before_start`] and [`watch`].
     pub fn remember(&self) -> Result<(), Failure> {
         let data_dir = self.data_dir;
         let addresses = self.addresses().into_iter().map(|address| (address, false)).collect();
@@ -173,6 +176,14 @@ fn store(data_dir: &Path, addresses: &Addresses) -> io::Result<()> {
     file.write_all(String::from_iter(addresses.iter().map(line)).as_bytes())?;
     file.as_file().sync_all()?;
     Ok(file.persist(data_dir.join(OLD_NODES)).map(drop)?)
+}
+
+fn mark_found(data_dir: &Path, addresses: &mut Addresses, address: &str) {
+    if addresses.insert(address.to_owned(), true) != Some(true)
+        && let Err(error) = store(data_dir, addresses)
+    {
+        tracing::warn!("cannot write {}: {error}", data_dir.join(OLD_NODES).display());
+    }
 }
 
 /// A node does not say its name if it has other certificates, or at its peer port. Then it counts as a rival.
@@ -239,6 +250,41 @@ async fn ask_others(
     }
 }
 
+/// Refuses the start of a restored or recovered node that is still alone, if a rival may grant locks. Call this before
+/// the node listens or calls its peers: a rival in its pause would find it, and end in its place.
+pub async fn check_before_start(
+    env: &Env,
+    home: &Home,
+    config: &ServeConfig,
+    credentials: &Credentials,
+) -> Result<(), Failure> {
+    let mut known = remembered(&config.data_dir);
+    // The start itself reports an interrupted recovery, and a data directory that it cannot read.
+    if known.is_empty() || storage::is_recovering(env) != Ok(false) {
+        return Ok(());
+    }
+    let predecessors = match stored_cluster(env, home).await {
+        Ok(stored) if stored.others.is_empty() => stored.predecessors,
+        _ => return Ok(()),
+    };
+    let own = OwnCluster {
+        name: &home.cluster,
+        id: home.cluster_id,
+        predecessors: &predecessors,
+    };
+    let client = Client::connect_with([&config.node.client_address], credentials.clone()).await?;
+    for (address, reply) in ask_others(&client, known.keys().cloned().collect(), &config.node).await {
+        if let Some((rival, true)) = rival_of(&own, &reply) {
+            mark_found(&config.data_dir, &mut known, &address);
+            return Err(Failure::new(
+                Exit::NeedsOperator,
+                explain(rival, &address, &config.data_dir),
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Looks for rivals after a restore or a recovery, and whenever nodes of the old cluster have called this one. Call
 /// this when the node listens, so that two nodes that start together cannot both miss the other.
 ///
@@ -265,7 +311,7 @@ async fn search(
     warnings: &Warnings,
     is_start: bool,
 ) -> Result<(), Failure> {
-    let (file, mut known) = (data_dir.join(OLD_NODES), remembered(data_dir));
+    let mut known = remembered(data_dir);
     let config = node.config();
     let client = Client::connect_with([&config.client_address], credentials).await?;
     // A recovered node starts with the map of the old cluster.
@@ -276,7 +322,12 @@ async fn search(
         // The disk may be so old that it does not know the nodes that still run.
         let callers = node.foreign_callers();
         let addresses = BTreeSet::from_iter(known.keys().chain(&callers).cloned());
-        let (replies, own) = (ask_others(&client, addresses, config).await, node.status());
+        let (replies, status) = (ask_others(&client, addresses, config).await, node.status());
+        let own = OwnCluster {
+            name: &status.cluster,
+            id: status.cluster_id,
+            predecessors: &status.predecessors,
+        };
         let (map, mut warning) = (node.map(), None);
         let is_alone = map.nodes.len() <= 1;
         for (address, reply) in &replies {
@@ -286,19 +337,9 @@ async fn search(
             if is_member(&map, address).await {
                 continue;
             }
-            if known.insert(address.clone(), true) != Some(true)
-                && let Err(error) = store(data_dir, &known)
-            {
-                tracing::warn!("cannot write {}: {error}", file.display());
-            }
-            let why = format!(
-                "this node was restored or recovered, but {rival} runs at {address}, and both may grant the same locks. Keep the cluster \
-                 that your clients have used last, and stop the other one. {IF_BOTH_GRANTED}. When you no longer need the data of the stopped \
-                 cluster, add its machines with empty data directories and --join. Only if no client can ever reach both: \
-                 block the other cluster at the peer port of this node, delete the file {}, and start this node again",
-                file.display()
-            );
-            if may_grant && is_alone && (is_start && round == 0 || own.pause_seconds() > 0) {
+            mark_found(data_dir, &mut known, address);
+            let why = explain(rival, address, data_dir);
+            if may_grant && is_alone && (is_start && round == 0 || status.pause_seconds() > 0) {
                 return Err(Failure::new(Exit::NeedsOperator, why));
             }
             tracing::error!("{why}");
@@ -307,7 +348,7 @@ async fn search(
             ));
         }
         warnings.set(Topic::SecondCluster, warning.as_deref());
-        let mut is_over = !is_alone && own.pause_seconds() == 0;
+        let mut is_over = !is_alone && status.pause_seconds() == 0;
         for (address, found) in &known {
             is_over = is_over && (!found || is_member(&map, address).await);
         }
@@ -317,7 +358,7 @@ async fn search(
         await_next_round(node, &callers).await;
     }
     // If the file stays, the next search deletes it.
-    drop(fs::remove_file(file));
+    drop(fs::remove_file(data_dir.join(OLD_NODES)));
     Ok(())
 }
 
@@ -329,13 +370,31 @@ async fn await_next_round(node: &NodeHandle, callers: &[String]) {
     }
 }
 
+/// Tells the operator about a `rival`, and what to do.
+fn explain(rival: &str, address: &str, data_dir: &Path) -> String {
+    format!(
+        "this node was restored or recovered, but {rival} runs at {address}, and both may grant the same locks. Keep the cluster \
+         that your clients have used last, and stop the other one. {IF_BOTH_GRANTED}. When you no longer need the data of the stopped \
+         cluster, add its machines with empty data directories and --join. Only if no client can ever reach both: \
+         block the other cluster at the peer port of this node, delete the file {}, and start this node again",
+        data_dir.join(OLD_NODES).display()
+    )
+}
+
+/// The restored or recovered cluster that this node belongs to.
+struct OwnCluster<'a> {
+    name: &'a str,
+    id: ClusterId,
+    predecessors: &'a [ClusterId],
+}
+
 /// What kind of rival has sent `reply`, and whether it may grant locks now.
-fn rival_of(own: &NodeStatus, reply: &Result<NodeStatus, CallError>) -> Option<(&'static str, bool)> {
-    if !is_rival(&own.cluster, reply) {
+fn rival_of(own: &OwnCluster, reply: &Result<NodeStatus, CallError>) -> Option<(&'static str, bool)> {
+    if !is_rival(own.name, reply) {
         return None;
     }
     Some(match reply {
-        Ok(found) if found.cluster_id == own.cluster_id => return None,
+        Ok(found) if found.cluster_id == own.id => return None,
         Ok(found) if found.replicas().any(|replica| replica.leader.is_some()) => {
             ("another cluster with its name", true)
         }

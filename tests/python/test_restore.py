@@ -48,6 +48,15 @@ def test_the_command_watch_tells_a_script_of_the_gap(tmp_path, threads):
         assert gap["event"] == "compacted" and gap["position"].startswith(node.status()["cluster_id"])
 
 
+def assert_ends_unseen(node):
+    """Symptom: the node listened before it looked for rivals. Sometimes its rival found it first, and ended instead."""
+    earlier = node.log.read_text() if node.log.exists() else ""
+    node.start()
+    assert node.process.wait(TIMEOUT) == 78
+    log = node.log.read_text().removeprefix(earlier)
+    assert "both may grant the same locks" in log and "listening on" not in log, log
+
+
 def test_a_second_restored_node_ends_and_the_first_shows_its_pause(tmp_path):
     with Cluster(tmp_path, []) as cluster:
         node, file = back_up_and_lose_the_disk(cluster)
@@ -56,8 +65,7 @@ def test_a_second_restored_node_ends_and_the_first_shows_its_pause(tmp_path):
         cluster.heal()
         assert "no locks are granted" in kapu("status", "--check", "--endpoints", node.address, code=1)
         second = Node(tmp_path / "other", 1, [])
-        second.start()
-        assert second.process.wait(TIMEOUT) == 78
+        assert_ends_unseen(second)
 
 
 def test_a_restored_node_ends_beside_a_node_with_other_certificates(tmp_path):
@@ -68,8 +76,7 @@ def test_a_restored_node_ends_beside_a_node_with_other_certificates(tmp_path):
         cluster.heal()
         kapu("certs", "init", tmp_path / "certs", "--nodes", "127.0.0.1")
         second = Node(tmp_path / "other", 1, ["--tls-dir", tmp_path / "certs/node-1"])
-        second.start()
-        assert second.process.wait(TIMEOUT) == 78
+        assert_ends_unseen(second)
 
 
 def test_of_two_recovered_nodes_the_second_ends(tmp_path):
@@ -90,14 +97,23 @@ def test_of_two_recovered_nodes_the_second_ends(tmp_path):
         first.logs("a node of another cluster with its name")
         poll(first.is_ready)
         assert "may grant the same locks" in kapu("status", "--check", "--endpoints", first.address, code=1)
-        second.start()
-        assert second.process.wait(TIMEOUT) == 78
+        assert_ends_unseen(second)
+        assert "Then delete the data directory" not in first.log.read_text()
         # The search goes on after a node has joined, also if the old node is down for a while.
         cluster.start_newcomer(join=first.address).logs("is a full member")
         old.kill()
         poll(lambda: 'kapu_node_warning{topic="second_cluster"} 0' in first.get("/metrics").text)
         old.start()
         poll(lambda: 'kapu_node_warning{topic="second_cluster"} 1' in first.get("/metrics").text)
+
+
+def test_a_restored_node_ends_if_a_rival_starts_during_its_pause(tmp_path):
+    with Cluster(tmp_path, []) as cluster:
+        old, file = back_up_and_lose_the_disk(cluster)
+        kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "other/1")
+        with Cluster(tmp_path / "other", []) as restored:
+            old.start()
+            assert restored.nodes[0].process.wait(TIMEOUT) == 78
 
 
 def test_a_recovered_node_ends_if_nodes_run_that_it_never_knew(tmp_path):

@@ -7,6 +7,7 @@ use super::join::join;
 use super::not_started;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
+use crate::cli::rivals;
 use crate::cli::settings::ServeConfig;
 use crate::client::Client;
 use crate::env::Env;
@@ -37,6 +38,9 @@ pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) ->
     }
     check_ports(config).await?;
     let home = storage::home(&env).map_err(|error| not_started(error.into()))?;
+    if let Some(home) = &home {
+        rivals::check_before_start(&env, home, config, credentials).await?;
+    }
     store_first_token(&env, config, home.as_ref())
         .await
         .map_err(not_started)?;
