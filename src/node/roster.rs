@@ -25,17 +25,18 @@ pub struct NodeRoster {
     configured: BTreeMap<NodeId, String>,
     /// Nodes to connect to although no log contains them yet.
     others: BTreeMap<NodeId, String>,
-    /// The map at the end of the log, when this node started. Frames may arrive before that log is applied.
-    logged_map: ClusterMap,
     peers: Peers,
     failure: FailureCell,
     state: Mutex<State>,
 }
 
+#[derive(Default)]
 struct State {
     /// `None` until the system partition is restored.
     system: Option<Members>,
     map: Arc<ClusterMap>,
+    /// The map at the end of the log, when this node started. Frames may arrive before that log is applied.
+    logged_map: ClusterMap,
     /// The last entry that each other node has sent about itself.
     reported: BTreeMap<NodeId, MapNode>,
     /// The addresses of silent members, as other nodes have passed them on.
@@ -52,12 +53,8 @@ impl NodeRoster {
     #[must_use]
     pub fn new(config: &NodeConfig, logged_map: ClusterMap, peers: Peers, failure: FailureCell) -> Self {
         let state = State {
-            system: None,
-            map: Arc::default(),
-            reported: BTreeMap::new(),
-            hints: BTreeMap::new(),
-            last_moved: NodeId(0),
-            is_connecting: false,
+            logged_map,
+            ..State::default()
         };
         let mut others = config.excluded.clone();
         others.extend(config.known_members.clone());
@@ -65,7 +62,6 @@ impl NodeRoster {
             own: config.node_id,
             configured: config.voters.clone(),
             others,
-            logged_map,
             peers,
             failure,
             state: Mutex::new(state),
@@ -218,17 +214,15 @@ impl Roster for NodeRoster {
     }
 
     fn may_be_only_voter(&self, node: NodeId) -> bool {
-        let applied = self.map();
-        let newest = std::cmp::max_by_key(&self.logged_map, &*applied, |map| map.revision);
-        newest
+        self.lock()
+            .newest_map()
             .placements
             .iter()
             .any(|placement| placement.may_be_only_voter(node))
     }
 
     fn succeeds(&self, cluster: ClusterId) -> bool {
-        // A recovered node starts with the map of the old cluster.
-        self.logged_map.predecessors.contains(&cluster) || self.lock().map.predecessors.contains(&cluster)
+        self.lock().succeeds(cluster)
     }
 
     fn greeted(&self, node: NodeId) {
@@ -251,6 +245,14 @@ impl Roster for NodeRoster {
 }
 
 impl State {
+    fn newest_map(&self) -> &ClusterMap {
+        std::cmp::max_by_key(&self.logged_map, &*self.map, |map| map.revision)
+    }
+
+    fn succeeds(&self, cluster: ClusterId) -> bool {
+        self.newest_map().predecessors.contains(&cluster)
+    }
+
     fn newest(&self) -> impl Iterator<Item = &Members> {
         self.system.iter()
     }
@@ -316,5 +318,20 @@ impl State {
             addresses.extend(configured.cloned());
         }
         all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Symptom: an old node called just after the start, and the log advised to delete the recovered data directory.
+    #[test]
+    fn a_recovered_node_knows_its_old_cluster_before_its_log_is_applied() {
+        let mut state = State::default();
+        state.logged_map.revision = 1;
+        state.logged_map.predecessors.push(ClusterId(7));
+        assert!(state.succeeds(ClusterId(7)));
+        assert!(!state.succeeds(ClusterId(8)));
     }
 }
