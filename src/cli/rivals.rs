@@ -4,19 +4,21 @@
 //! may be the old cluster, an empty one that its nodes have founded, or a second new one. An operator may restore or
 //! recover on all machines before any of them runs, so the new node looks again before it starts, and while it runs.
 
+mod old_cluster;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, DirBuilder, Permissions};
+use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
 use tempfile::NamedTempFile;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::lookup_host;
 
+pub use self::old_cluster::OldCluster;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::output::note;
 use crate::cli::settings::ServeConfig;
 use crate::cli::warnings::Warnings;
 use crate::client::Client;
@@ -24,13 +26,12 @@ use crate::clock::{Clock as _, SystemClock};
 use crate::config::NodeConfig;
 use crate::env::Env;
 use crate::error::CallError;
-use crate::limits::CONNECT_TIMEOUT;
 use crate::map::ClusterMap;
-use crate::node::{KnownAddress, NodeHandle, stored_cluster};
+use crate::node::{NodeHandle, stored_cluster};
 use crate::security::Credentials;
 use crate::status::{NodeStatus, Topic};
 use crate::storage::{self, Home};
-use crate::types::{ClusterId, NodeId};
+use crate::types::ClusterId;
 use crate::wire::ONLY_FOR_PEERS;
 
 /// The file in the new data directory with the addresses.
@@ -38,126 +39,11 @@ const OLD_NODES: &str = "old-nodes";
 /// Marks a line of that file: a rival was found at this address.
 const FOUND: &str = " found";
 const IF_BOTH_GRANTED: &str = "If both have granted locks, see \"Two clusters have run\" in OPERATIONS.md";
+/// How long the search may delay a start, for example if DNS does not reply. [`watch`] then asks again.
+const START_DELAY_MAX: Duration = Duration::from_secs(5);
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 const CALLERS_CHECK_EVERY: Duration = Duration::from_millis(100);
 const MAP_CHECK_EVERY: Duration = Duration::from_millis(10);
-
-/// The cluster that is being replaced.
-pub struct OldCluster<'a> {
-    pub name: &'a str,
-    pub id: ClusterId,
-    pub predecessors: &'a [ClusterId],
-    pub nodes: BTreeMap<NodeId, KnownAddress>,
-    /// The data directory of the new cluster.
-    pub data_dir: &'a Path,
-    /// What to do if one of its nodes runs.
-    pub advice: &'a str,
-}
-
-impl OldCluster<'_> {
-    /// After a first recovery, only the file has the addresses of the lost nodes.
-    fn addresses(&self) -> BTreeSet<String> {
-        let nodes = self.nodes.values();
-        let known = nodes.map(|(KnownAddress::Client(address) | KnownAddress::Peer(address))| address);
-        known.cloned().chain(remembered(self.data_dir).into_keys()).collect()
-    }
-
-    /// Checks that no rival runs at the addresses of its nodes.
-    pub async fn check_stopped(&self, credentials: Credentials) -> Result<(), Failure> {
-        for (node, address) in &self.nodes {
-            if let KnownAddress::Peer(address) = address {
-                note(format_args!(
-                    "WARNING: only the peer address of node {node} is known, {address}. If that node runs without it, kapu cannot find it, and two \
-                     clusters may grant the same locks. With TLS, that address replies only if you give the --tls-dir of a node"
-                ));
-            }
-        }
-        let addresses = Vec::from_iter(self.addresses());
-        if addresses.is_empty() {
-            return Ok(());
-        }
-        note(format_args!(
-            "checking whether the other nodes run: {}",
-            addresses.join(", ")
-        ));
-        let client = Client::connect_with(addresses, credentials).await?;
-        for (at, reply) in client.administrator().status().await {
-            let why = match &reply {
-                reply if is_rival(self.name, reply) => Some(self.describe(&at, reply)),
-                Ok(_) => None,
-                Err(error) => accepts_connections(&at).await.then(|| {
-                    format!(
-                        "a process at {at} accepts connections, but does not reply as a node ({}). A node that hangs may return, and continue the old cluster. \
-                         If it belongs to a cluster that was already recovered or restored, keep that cluster. Otherwise end that process, and run this command again",
-                        error.reason()
-                    )
-                }),
-            };
-            if let Some(why) = why {
-                return Err(Failure::new(Exit::No, format_args!("nothing was changed: {why}")));
-            }
-        }
-        Ok(())
-    }
-
-    fn describe(&self, address: &str, reply: &Result<NodeStatus, CallError>) -> String {
-        let found = match reply {
-            Ok(found) => found,
-            Err(error) => {
-                return format!(
-                    "a node runs at {address}, and its cluster is not known: {}. Its log shows the cluster id; that of the old cluster is {}. If that \
-                     node was already recovered or restored, add this machine to its cluster, with an empty data directory and --join. If not, the old \
-                     cluster may still run. {}",
-                    error.reason(),
-                    self.id,
-                    self.advice
-                );
-            }
-        };
-        let (node, cluster) = (found.node_id, found.cluster_id);
-        if cluster == self.id {
-            format!("node {node} of the old cluster runs at {address}. {}", self.advice)
-        } else if found.predecessors.contains(&self.id) {
-            format!(
-                "the cluster was already recovered or restored as {cluster}. Add this machine to it, with an empty data directory: kapu serve --join {address}"
-            )
-        } else if let Some(relation) = self.relation_to(found) {
-            format!(
-                "node {node} of cluster {cluster} runs at {address}. This data belongs to cluster {}. {relation}. If your clients have used the running \
-                 cluster last, keep it, and add this machine with an empty data directory and --join. Otherwise stop all its nodes, and run this \
-                 command again. {IF_BOTH_GRANTED}",
-                self.id
-            )
-        } else {
-            format!(
-                "another cluster with the same name, {cluster}, runs at {address}. If the old nodes have founded it on empty disks, stop all of them, and move their data directories away"
-            )
-        }
-    }
-
-    /// How an earlier recovery or restore connects this cluster with that of `found`.
-    fn relation_to(&self, found: &NodeStatus) -> Option<&'static str> {
-        if self.predecessors.contains(&found.cluster_id) {
-            return Some("It was recovered or restored from the running cluster");
-        }
-        let has_same_origin = found.predecessors.iter().any(|id| self.predecessors.contains(id));
-        has_same_origin.then_some("Both were recovered or restored from the same cluster")
-    }
-
-    /// Stores the addresses for [`check_before_start`] and [`watch`].
-    pub fn remember(&self) -> Result<(), Failure> {
-        let data_dir = self.data_dir;
-        let addresses = self.addresses().into_iter().map(|address| (address, false)).collect();
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(data_dir);
-        created.and_then(|()| store(data_dir, &addresses)).map_err(|error| {
-            let advice = "it must belong to the user of the node, who runs this command";
-            Failure::new(
-                Exit::No,
-                format_args!("cannot write to {}: {error}; {advice}", data_dir.display()),
-            )
-        })
-    }
-}
 
 /// For each address, whether a rival was found there. One that does not reply any more may return.
 type Addresses = BTreeMap<String, bool>;
@@ -191,15 +77,6 @@ fn is_rival(name: &str, reply: &Result<NodeStatus, CallError>) -> bool {
     match reply {
         Ok(found) => found.cluster == name && found.cluster_id != ClusterId::default(),
         Err(error) => error.unauthenticated().is_some() || error.reason() == ONLY_FOR_PEERS,
-    }
-}
-
-/// Whether a process listens at `address`. The system accepts connections for a process that hangs.
-async fn accepts_connections(address: &str) -> bool {
-    tokio::select! {
-        biased;
-        connected = TcpStream::connect(address) => connected.is_ok(),
-        () = SystemClock.sleep(CONNECT_TIMEOUT) => false,
     }
 }
 
@@ -250,9 +127,9 @@ async fn ask_others(
     }
 }
 
-/// Refuses the start of a restored or recovered node that is still alone, if a rival may grant locks. Call this before
-/// the node listens or calls its peers: a rival in its pause would find it, and end in its place.
-pub async fn check_before_start(
+/// Refuses the start of a restored or recovered node that is still alone, if a rival may grant locks. If this node
+/// listened first, a rival in its pause could find it, and that rival would end.
+pub async fn check_before_listening(
     env: &Env,
     home: &Home,
     config: &ServeConfig,
@@ -261,6 +138,22 @@ pub async fn check_before_start(
     let mut known = remembered(&config.data_dir);
     // The start itself reports an interrupted recovery, and a data directory that it cannot read.
     if known.is_empty() || storage::is_recovering(env) != Ok(false) {
+        return Ok(());
+    }
+    tracing::info!("this node was restored or recovered, and looks for a second cluster at the old addresses");
+    for (address, _) in known.iter().filter(|(_, found)| **found) {
+        tracing::warn!(
+            "an earlier search has found a node of a second cluster at {address}; only one of the two clusters may run"
+        );
+    }
+    let client = Client::connect_with([&config.node.client_address], credentials.clone()).await?;
+    let replies = tokio::select! {
+        biased;
+        replies = ask_others(&client, known.keys().cloned().collect(), &config.node) => replies,
+        () = SystemClock.sleep(START_DELAY_MAX) => return Ok(()),
+    };
+    // Most starts then need not read the log twice.
+    if !replies.iter().any(|(_, reply)| is_rival(&home.cluster, reply)) {
         return Ok(());
     }
     let predecessors = match stored_cluster(env, home).await {
@@ -272,14 +165,13 @@ pub async fn check_before_start(
         id: home.cluster_id,
         predecessors: &predecessors,
     };
-    let client = Client::connect_with([&config.node.client_address], credentials.clone()).await?;
-    for (address, reply) in ask_others(&client, known.keys().cloned().collect(), &config.node).await {
-        if let Some((rival, true)) = rival_of(&own, &reply) {
+    for (address, reply) in replies {
+        if let Some((rival, may_grant)) = rival_of(&own, &reply)
+            && may_grant
+        {
             mark_found(&config.data_dir, &mut known, &address);
-            return Err(Failure::new(
-                Exit::NeedsOperator,
-                explain(rival, &address, &config.data_dir),
-            ));
+            let why = explain(rival, &address, &config.data_dir);
+            return Err(Failure::new(Exit::NeedsOperator, why));
         }
     }
     Ok(())
@@ -339,6 +231,7 @@ async fn search(
             }
             mark_found(data_dir, &mut known, address);
             let why = explain(rival, address, data_dir);
+            // The first round counts also without a pause: two nodes that start together both pass the earlier check.
             if may_grant && is_alone && (is_start && round == 0 || status.pause_seconds() > 0) {
                 return Err(Failure::new(Exit::NeedsOperator, why));
             }
@@ -374,7 +267,8 @@ async fn await_next_round(node: &NodeHandle, callers: &[String]) {
 fn explain(rival: &str, address: &str, data_dir: &Path) -> String {
     format!(
         "this node was restored or recovered, but {rival} runs at {address}, and both may grant the same locks. Keep the cluster \
-         that your clients have used last, and stop the other one. {IF_BOTH_GRANTED}. When you no longer need the data of the stopped \
+         that your clients have used last. Stop the other one, and disable its service. If both have ended, start only one of them \
+         again. {IF_BOTH_GRANTED}. When you no longer need the data of the stopped \
          cluster, add its machines with empty data directories and --join. Only if no client can ever reach both: \
          block the other cluster at the peer port of this node, delete the file {}, and start this node again",
         data_dir.join(OLD_NODES).display()
@@ -413,6 +307,7 @@ fn rival_of(own: &OwnCluster, reply: &Result<NodeStatus, CallError>) -> Option<(
 mod tests {
     use super::*;
     use crate::map::MapNode;
+    use crate::types::NodeId;
 
     /// Symptom: a node that had joined at its old peer port, under a host name, was reported as a rival for ever.
     #[tokio::test]
@@ -438,38 +333,5 @@ mod tests {
         assert_eq!(remembered(directory.path()), addresses);
         let metadata = fs::metadata(directory.path().join(OLD_NODES)).unwrap();
         assert_eq!(metadata.permissions().mode() & 0o777, 0o644);
-    }
-
-    /// Symptom: two remaining nodes of one cluster were recovered, and both new clusters granted the same locks. The
-    /// same happened when the majority of the old nodes came back.
-    /// Cause: `kapu recover` checked only its own data directory.
-    #[test]
-    fn a_cluster_is_not_replaced_beside_itself_or_its_successor() {
-        let old = OldCluster {
-            name: "kapu",
-            id: ClusterId(7),
-            predecessors: &[ClusterId(6)],
-            nodes: BTreeMap::new(),
-            data_dir: Path::new(""),
-            advice: "",
-        };
-        let objection = |name: &str, cluster, predecessors: &[u64]| {
-            let reply = Ok(NodeStatus {
-                node_id: NodeId(2),
-                cluster: name.to_owned(),
-                cluster_id: ClusterId(cluster),
-                predecessors: predecessors.iter().copied().map(ClusterId).collect(),
-                ..NodeStatus::default()
-            });
-            is_rival(old.name, &reply).then(|| old.describe("b:1", &reply))
-        };
-        let living = objection("kapu", 7, &[]).unwrap();
-        assert!(living.contains("node 2 of the old cluster runs at b:1"), "{living}");
-        let successor = objection("kapu", 9, &[8, 7]).unwrap();
-        assert!(successor.contains("kapu serve --join b:1"), "{successor}");
-        assert!(objection("kapu", 6, &[]).unwrap().contains("from the running"));
-        assert!(objection("kapu", 8, &[6]).unwrap().contains("from the same"));
-        assert!(objection("kapu", 8, &[5]).unwrap().contains("the same name"));
-        assert_eq!((objection("kapu", 0, &[]), objection("other", 8, &[5])), (None, None));
     }
 }

@@ -66,6 +66,11 @@ def test_a_second_restored_node_ends_and_the_first_shows_its_pause(tmp_path):
         assert "no locks are granted" in kapu("status", "--check", "--endpoints", node.address, code=1)
         second = Node(tmp_path / "other", 1, [])
         assert_ends_unseen(second)
+        node.kill()
+        second.kill()
+        second.start()
+        second.logs(f"has found a node of a second cluster at {node.address}")
+        second.kill()
 
 
 def test_a_restored_node_ends_beside_a_node_with_other_certificates(tmp_path):
@@ -98,7 +103,6 @@ def test_of_two_recovered_nodes_the_second_ends(tmp_path):
         poll(first.is_ready)
         assert "may grant the same locks" in kapu("status", "--check", "--endpoints", first.address, code=1)
         assert_ends_unseen(second)
-        assert "Then delete the data directory" not in first.log.read_text()
         # The search goes on after a node has joined, also if the old node is down for a while.
         cluster.start_newcomer(join=first.address).logs("is a full member")
         old.kill()

@@ -39,7 +39,7 @@ pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) ->
     check_ports(config).await?;
     let home = storage::home(&env).map_err(|error| not_started(error.into()))?;
     if let Some(home) = &home {
-        rivals::check_before_start(&env, home, config, credentials).await?;
+        rivals::check_before_listening(&env, home, config, credentials).await?;
     }
     store_first_token(&env, config, home.as_ref())
         .await

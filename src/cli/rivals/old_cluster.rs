@@ -1,0 +1,184 @@
+//! The check of `kapu restore` and `kapu recover`: no rival may run at the addresses of the old cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+
+use tokio::net::TcpStream;
+
+use super::{IF_BOTH_GRANTED, is_rival, remembered, store};
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::note;
+use crate::client::Client;
+use crate::clock::{Clock as _, SystemClock};
+use crate::error::CallError;
+use crate::limits::CONNECT_TIMEOUT;
+use crate::node::KnownAddress;
+use crate::security::Credentials;
+use crate::status::NodeStatus;
+use crate::types::{ClusterId, NodeId};
+
+/// The cluster that is being replaced.
+pub struct OldCluster<'a> {
+    pub name: &'a str,
+    pub id: ClusterId,
+    pub predecessors: &'a [ClusterId],
+    pub nodes: BTreeMap<NodeId, KnownAddress>,
+    /// The data directory of the new cluster.
+    pub data_dir: &'a Path,
+    /// What to do if one of its nodes runs.
+    pub advice: &'a str,
+}
+
+impl OldCluster<'_> {
+    /// After a first recovery, only the file has the addresses of the lost nodes.
+    fn addresses(&self) -> BTreeSet<String> {
+        let nodes = self.nodes.values();
+        let known = nodes.map(|(KnownAddress::Client(address) | KnownAddress::Peer(address))| address);
+        known.cloned().chain(remembered(self.data_dir).into_keys()).collect()
+    }
+
+    /// Checks that no rival runs at the addresses of its nodes.
+    pub async fn check_stopped(&self, credentials: Credentials) -> Result<(), Failure> {
+        for (node, address) in &self.nodes {
+            if let KnownAddress::Peer(address) = address {
+                note(format_args!(
+                    "WARNING: only the peer address of node {node} is known, {address}. If that node runs without it, kapu cannot find it, and two \
+                     clusters may grant the same locks. With TLS, that address replies only if you give the --tls-dir of a node"
+                ));
+            }
+        }
+        let addresses = Vec::from_iter(self.addresses());
+        if addresses.is_empty() {
+            return Ok(());
+        }
+        note(format_args!(
+            "checking whether the other nodes run: {}",
+            addresses.join(", ")
+        ));
+        let client = Client::connect_with(addresses, credentials).await?;
+        for (at, reply) in client.administrator().status().await {
+            let why = match &reply {
+                reply if is_rival(self.name, reply) => Some(self.describe(&at, reply)),
+                Ok(_) => None,
+                Err(error) => accepts_connections(&at).await.then(|| {
+                    format!(
+                        "a process at {at} accepts connections, but does not reply as a node ({}). A node that hangs may return, and continue the old cluster. \
+                         If it belongs to a cluster that was already recovered or restored, keep that cluster. Otherwise end that process, and run this command again",
+                        error.reason()
+                    )
+                }),
+            };
+            if let Some(why) = why {
+                return Err(Failure::new(Exit::No, format_args!("nothing was changed: {why}")));
+            }
+        }
+        Ok(())
+    }
+
+    fn describe(&self, address: &str, reply: &Result<NodeStatus, CallError>) -> String {
+        let found = match reply {
+            Ok(found) => found,
+            Err(error) => {
+                return format!(
+                    "a node runs at {address}, and its cluster is not known: {}. Its log shows the cluster id; that of the old cluster is {}. If that \
+                     node was already recovered or restored, add this machine to its cluster, with an empty data directory and --join. If not, the old \
+                     cluster may still run. {}",
+                    error.reason(),
+                    self.id,
+                    self.advice
+                );
+            }
+        };
+        let (node, cluster) = (found.node_id, found.cluster_id);
+        if cluster == self.id {
+            format!("node {node} of the old cluster runs at {address}. {}", self.advice)
+        } else if found.predecessors.contains(&self.id) {
+            format!(
+                "the cluster was already recovered or restored as {cluster}. Add this machine to it, with an empty data directory: kapu serve --join {address}"
+            )
+        } else if let Some(relation) = self.relation_to(found) {
+            format!(
+                "node {node} of cluster {cluster} runs at {address}. This data belongs to cluster {}. {relation}. If your clients have used the running \
+                 cluster last, keep it, and add this machine with an empty data directory and --join. Otherwise stop all its nodes, and run this \
+                 command again. {IF_BOTH_GRANTED}",
+                self.id
+            )
+        } else {
+            format!(
+                "another cluster with the same name, {cluster}, runs at {address}. If the old nodes have founded it on empty disks, stop all of them, and move their data directories away"
+            )
+        }
+    }
+
+    /// How an earlier recovery or restore connects this cluster with that of `found`.
+    fn relation_to(&self, found: &NodeStatus) -> Option<&'static str> {
+        if self.predecessors.contains(&found.cluster_id) {
+            return Some("It was recovered or restored from the running cluster");
+        }
+        let has_same_origin = found.predecessors.iter().any(|id| self.predecessors.contains(id));
+        has_same_origin.then_some("Both were recovered or restored from the same cluster")
+    }
+
+    /// Stores the addresses at which the new node looks for rivals.
+    pub fn remember(&self) -> Result<(), Failure> {
+        let data_dir = self.data_dir;
+        let addresses = self.addresses().into_iter().map(|address| (address, false)).collect();
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(data_dir);
+        created.and_then(|()| store(data_dir, &addresses)).map_err(|error| {
+            let advice = "it must belong to the user of the node, who runs this command";
+            Failure::new(
+                Exit::No,
+                format_args!("cannot write to {}: {error}; {advice}", data_dir.display()),
+            )
+        })
+    }
+}
+
+/// Whether a process listens at `address`. The system accepts connections for a process that hangs.
+async fn accepts_connections(address: &str) -> bool {
+    tokio::select! {
+        biased;
+        connected = TcpStream::connect(address) => connected.is_ok(),
+        () = SystemClock.sleep(CONNECT_TIMEOUT) => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Symptom: two remaining nodes of one cluster were recovered, and both new clusters granted the same locks. The
+    /// same happened when the majority of the old nodes came back.
+    /// Cause: `kapu recover` checked only its own data directory.
+    #[test]
+    fn a_cluster_is_not_replaced_beside_itself_or_its_successor() {
+        let old = OldCluster {
+            name: "kapu",
+            id: ClusterId(7),
+            predecessors: &[ClusterId(6)],
+            nodes: BTreeMap::new(),
+            data_dir: Path::new(""),
+            advice: "",
+        };
+        let objection = |name: &str, cluster, predecessors: &[u64]| {
+            let reply = Ok(NodeStatus {
+                node_id: NodeId(2),
+                cluster: name.to_owned(),
+                cluster_id: ClusterId(cluster),
+                predecessors: predecessors.iter().copied().map(ClusterId).collect(),
+                ..NodeStatus::default()
+            });
+            is_rival(old.name, &reply).then(|| old.describe("b:1", &reply))
+        };
+        let living = objection("kapu", 7, &[]).unwrap();
+        assert!(living.contains("node 2 of the old cluster runs at b:1"), "{living}");
+        let successor = objection("kapu", 9, &[8, 7]).unwrap();
+        assert!(successor.contains("kapu serve --join b:1"), "{successor}");
+        assert!(objection("kapu", 6, &[]).unwrap().contains("from the running"));
+        assert!(objection("kapu", 8, &[6]).unwrap().contains("from the same"));
+        assert!(objection("kapu", 8, &[5]).unwrap().contains("the same name"));
+        assert_eq!((objection("kapu", 0, &[]), objection("other", 8, &[5])), (None, None));
+    }
+}
