@@ -166,9 +166,8 @@ pub fn decode_frame(bytes: &[u8]) -> Result<Frame, DecodeError> {
         bytes.len() as u64,
         limits::FRAME_BYTES_MAX as u64,
     )?;
-    let header = decode_header(bytes)?;
+    let (header, mut fields) = decode_header(bytes)?;
     let mut messages = Vec::new();
-    let mut fields = Fields::of(bytes);
     while let Some(field) = fields.read()? {
         if field.number != 8 {
             continue;
@@ -183,9 +182,9 @@ pub fn decode_frame(bytes: &[u8]) -> Result<Frame, DecodeError> {
     Ok(Frame { header, messages })
 }
 
-/// Decodes all fields except the messages. The messages are decoded later, because they need the
-/// sender and the receiver in the header.
-fn decode_header(bytes: &[u8]) -> Result<FrameHeader, DecodeError> {
+/// Decodes all fields except the messages, and also returns the fields from the first message on. The messages are
+/// decoded later, because they need the sender and the receiver in the header.
+fn decode_header(bytes: &[u8]) -> Result<(FrameHeader, Fields<'_>), DecodeError> {
     let mut header = FrameHeader {
         cluster_name_hash: 0,
         cluster_id: ClusterId::default(),
@@ -201,8 +200,8 @@ fn decode_header(bytes: &[u8]) -> Result<FrameHeader, DecodeError> {
         sequence: 0,
         hlc: Hlc(0),
     };
-    let mut fields = Fields::of(bytes);
-    while let Some(field) = fields.read()? {
+    let (mut fields, mut messages) = (Fields::of(bytes), None);
+    while let (from_here, Some(field)) = (fields, fields.read()?) {
         match field.number {
             1 => header.cluster_name_hash = field.fixed64()?,
             2 => header.from = NodeId(field.varint()?),
@@ -211,6 +210,7 @@ fn decode_header(bytes: &[u8]) -> Result<FrameHeader, DecodeError> {
             5 => header.node.incarnation = Incarnation(counter("an incarnation", field)?),
             6 => header.sequence = counter("a sequence number", field)?,
             7 => header.node.client_address = decode_address(field)?,
+            8 => messages = messages.or(Some(from_here)),
             10 => header.earlier = decode_lives(field.bytes()?)?,
             11 => header.node.peer_address = decode_address(field)?,
             9 => header.hlc = Hlc(field.fixed64()?),
@@ -242,7 +242,7 @@ fn decode_header(bytes: &[u8]) -> Result<FrameHeader, DecodeError> {
             "the frame has a cluster id and a greeting, or neither",
         ));
     }
-    Ok(header)
+    Ok((header, messages.unwrap_or(fields)))
 }
 
 fn decode_greeting(bytes: &[u8]) -> Result<Greeting, DecodeError> {
