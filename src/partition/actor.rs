@@ -15,7 +15,7 @@ use crate::hlc::SharedHybridClock;
 use crate::metrics::Metrics;
 use crate::partition::core::{AppliedEntry, Core, Effects, Flush, Members};
 use crate::partition::event::Event;
-use crate::partition::event_loop::SharedEffects;
+use crate::partition::event_loop::{SharedEffects, WriteGroup};
 use crate::partition::failure::Failure;
 use crate::partition::log_clock::Now;
 use crate::partition::mailbox::Mailbox;
@@ -23,9 +23,9 @@ use crate::partition::observer::Observer;
 use crate::partition::sleepers::{Heartbeats, Sleep, Summary};
 use crate::partition::snapshots::{SnapshotShared, SnapshotTasks};
 use crate::raft::sleep::Contact;
-use crate::raft::{Message, Persist, Role};
+use crate::raft::{Message, Role};
 use crate::status::PartitionStatus;
-use crate::storage::{InstallWrite, LogStore, LogWrite, StateMark, StateStore, StateWrite};
+use crate::storage::{InstallWrite, LogStore, StateMark, StateStore, StateWrite};
 use crate::types::{Index, NodeId, PartitionId, Term};
 
 /// Sends messages to peers. Never blocks; may drop messages.
@@ -179,12 +179,12 @@ impl Actor {
     }
 
     /// Processes the waiting events, and adds the write that they need to `writes`.
-    pub(super) fn begin_turn(&mut self, now: Now, writes: &mut Vec<LogWrite>) -> Turn {
+    pub(super) fn begin_turn(&mut self, now: Now, writes: &mut WriteGroup) -> Turn {
         let is_last = self.events.iter().any(|event| matches!(event, Event::Stop));
         self.core.set_subscribed(self.shared.feed.has_subscribers());
         self.events.drain(..).for_each(|event| self.core.handle(event));
         let (persist, flush) = self.core.begin_flush(now);
-        writes.extend(persist.map(|persist| self.log_write(persist)));
+        writes.extend(self.mailbox.slot(), self.partition, persist);
         Turn { flush, is_last }
     }
 
@@ -233,9 +233,7 @@ impl Actor {
             let _ = self.shared.hybrid.observe(stamped);
         }
         let partition = self.partition;
-        together
-            .late_writes
-            .extend(late_writes.into_iter().map(|persist| self.log_write(persist)));
+        together.late_writes.extend(self.mailbox.slot(), partition, late_writes);
         together
             .messages
             .extend(send.into_iter().map(|message| (partition, message)));
@@ -260,16 +258,6 @@ impl Actor {
 
         self.publish(role_changed);
         ControlFlow::Continue(())
-    }
-
-    fn log_write(&self, persist: Persist) -> LogWrite {
-        let (mailbox, id) = (self.mailbox.clone(), persist.id);
-        let done = Box::new(move || mailbox.push(Event::Persisted(id)));
-        LogWrite {
-            partition: self.partition,
-            persist,
-            done,
-        }
     }
 
     fn install(&self, mark: StateMark) {

@@ -14,9 +14,9 @@ use crate::partition::event::Event;
 use crate::partition::failure::Failure;
 use crate::partition::mailbox::{Inbox, Letter};
 use crate::partition::sleepers::{Sleepers, Summary};
-use crate::raft::{Message, Position};
-use crate::storage::LogWrite;
-use crate::types::PartitionId;
+use crate::raft::{Message, Persist, Position};
+use crate::storage::{Completion, LogWrite};
+use crate::types::{PartitionId, PersistId};
 
 /// The maximum number of events in one iteration.
 const EVENTS_MAX: usize = 4096;
@@ -25,10 +25,32 @@ const EVENTS_MAX: usize = 4096;
 #[derive(Default)]
 pub(super) struct SharedEffects {
     /// The writes that are only known after entries were applied, such as a new stamp of log time.
-    pub late_writes: Vec<LogWrite>,
+    pub late_writes: WriteGroup,
     pub messages: Vec<(PartitionId, Message)>,
     /// The log entries up to these positions may be removed.
     pub compact: Vec<(PartitionId, Position)>,
+}
+
+/// The writes of several partitions, which the log store gets together.
+#[derive(Default)]
+pub(super) struct WriteGroup {
+    writes: Vec<LogWrite>,
+    /// For each write: the position of its partition in the loop, and its id.
+    ids: Vec<(usize, PersistId)>,
+}
+
+impl WriteGroup {
+    /// Adds the writes of the partition at position `slot` of the loop.
+    pub fn extend(&mut self, slot: usize, partition: PartitionId, writes: impl IntoIterator<Item = Persist>) {
+        for persist in writes {
+            self.ids.push((slot, persist.id));
+            self.writes.push(LogWrite {
+                partition,
+                persist,
+                done: Box::new(|| ()),
+            });
+        }
+    }
 }
 
 /// Fails the node if it is dropped during a panic: to continue without these partitions could break a guarantee. It
@@ -78,11 +100,12 @@ impl EventLoop {
         }
     }
 
-    /// Runs until all partitions have stopped, or until all mailboxes are dropped.
+    /// Runs until all partitions have stopped.
     pub async fn run(mut self) {
         let mut watch = PanicWatch(PartitionId(0), Arc::clone(&self.shared.on_failure));
         let mut letters = Vec::new();
-        while self.actors.iter().any(Option::is_some) && self.inbox.take(&mut letters, EVENTS_MAX).await > 0 {
+        while self.actors.iter().any(Option::is_some) {
+            self.inbox.take(&mut letters, EVENTS_MAX).await;
             letters.drain(..).for_each(|letter| self.dispatch(letter));
             self.begin_turns(&mut watch);
             self.end_turns(&mut watch);
@@ -93,7 +116,7 @@ impl EventLoop {
     fn begin_turns(&mut self, watch: &mut PanicWatch) {
         // One reading for all partitions. It comes after the events, so no lease begins before its request.
         let now = self.shared.now();
-        let mut writes = Vec::new();
+        let mut writes = WriteGroup::default();
         for slot in self.ready.drain(..) {
             let Some(actor) = &mut self.actors[slot] else { continue };
             watch.0 = actor.partition();
@@ -122,6 +145,11 @@ impl EventLoop {
     fn dispatch(&mut self, letter: Letter) {
         match letter {
             Letter::Event(slot, event) => self.push(slot, event),
+            Letter::Persisted(writes) => {
+                for (slot, id) in writes {
+                    self.push(slot, Event::Persisted(id));
+                }
+            }
             Letter::Tick { disk_hangs } => self.tick(disk_hangs),
             Letter::Heartbeat(from, heartbeat) => {
                 for (slot, event) in self.sleepers.receive(from, &heartbeat) {
@@ -163,26 +191,26 @@ impl EventLoop {
         }
     }
 
-    /// Writes complete in order, so the last one of a group times them all.
-    fn timed(&self, write: LogWrite) -> LogWrite {
+    /// Starts the writes. They complete in order, so the last one reports them all, with one letter.
+    fn write(&self, WriteGroup { mut writes, ids }: WriteGroup) {
+        let Some(last) = writes.last_mut() else { return };
+        let sender = self.inbox.sender();
+        last.done = self.timed(move || sender.persisted(ids));
+        self.shared.log.write(writes);
+    }
+
+    /// Adds the time from now until the completion to the metrics.
+    fn timed(&self, done: impl FnOnce() + Send + 'static) -> Completion {
         let Some(metrics) = self.shared.metrics.clone() else {
-            return write;
+            return Box::new(done);
         };
         let (clock, began) = (Arc::clone(&self.shared.clock), self.shared.clock.now());
         metrics.log_queue.inc();
-        let done = Box::new(move || {
+        Box::new(move || {
             metrics.log_queue.dec();
             metrics.log_write.observe(seconds(began, clock.now()));
-            (write.done)();
-        });
-        LogWrite { done, ..write }
-    }
-
-    fn write(&self, mut writes: Vec<LogWrite>) {
-        if let Some(last) = writes.pop() {
-            writes.push(self.timed(last));
-            self.shared.log.write(writes);
-        }
+            done();
+        })
     }
 
     fn carry_out(&self, together: SharedEffects) {

@@ -19,7 +19,7 @@ use crate::limits;
 use crate::partition::event::{AdminCallback, AdminRefusal, Event, Reply};
 use crate::partition::watches::WatchRequest;
 use crate::raft::{Message, NodeHeartbeat};
-use crate::types::NodeId;
+use crate::types::{NodeId, PersistId};
 
 /// The sending end of a mailbox. Cheap to clone.
 #[derive(Clone)]
@@ -55,13 +55,15 @@ pub enum Letter {
     },
     /// A heartbeat of another node, for all partitions of the loop.
     Heartbeat(NodeId, Arc<NodeHeartbeat>),
+    /// These writes are durable, each of the partition at this position of the loop.
+    Persisted(Vec<(usize, PersistId)>),
 }
 
 /// The receiving end of all mailboxes of an event loop.
 pub struct Inbox {
     letters: mpsc::UnboundedReceiver<Letter>,
     counters: Vec<Arc<Counters>>,
-    waiting: Arc<Waiting>,
+    sender: LoopSender,
 }
 
 /// The waiting letters for all partitions of a loop.
@@ -71,7 +73,7 @@ struct Waiting {
     heartbeats: AtomicUsize,
 }
 
-/// Sends ticks and node heartbeats to an event loop.
+/// Sends the letters that concern several partitions of an event loop.
 #[derive(Clone)]
 pub struct LoopSender {
     letters: mpsc::UnboundedSender<Letter>,
@@ -126,15 +128,14 @@ fn event_loop_of(partition: usize, loops: usize) -> usize {
 
 fn queue() -> (LoopSender, Inbox) {
     let (sender, receiver) = mpsc::unbounded_channel();
-    let waiting = Arc::<Waiting>::default();
     let ticks = LoopSender {
         letters: sender,
-        waiting: Arc::clone(&waiting),
+        waiting: Arc::default(),
     };
     let inbox = Inbox {
         letters: receiver,
         counters: Vec::new(),
-        waiting,
+        sender: ticks.clone(),
     };
     (ticks, inbox)
 }
@@ -147,6 +148,11 @@ impl LoopSender {
         } else {
             self.waiting.heartbeats.fetch_sub(1, Ordering::Relaxed);
         }
+    }
+
+    /// Reports durable writes.
+    pub fn persisted(&self, writes: Vec<(usize, PersistId)>) {
+        drop(self.letters.send(Letter::Persisted(writes)));
     }
 
     /// Sends a tick, unless one is already waiting.
@@ -163,6 +169,11 @@ impl Mailbox {
     #[must_use]
     pub const fn event_loop(&self) -> usize {
         self.event_loop
+    }
+
+    /// The position of the partition in its event loop.
+    pub(super) const fn slot(&self) -> usize {
+        self.slot
     }
 
     /// The number of requests in progress.
@@ -305,22 +316,28 @@ impl Inbox {
         self.counters.len()
     }
 
-    /// Waits for letters and takes all that are available, up to `count`. Returns zero if all mailboxes are dropped.
-    pub async fn take(&mut self, letters: &mut Vec<Letter>, count: usize) -> usize {
-        let taken = self.letters.recv_many(letters, count).await;
+    /// A sender to this inbox.
+    #[must_use]
+    pub fn sender(&self) -> LoopSender {
+        self.sender.clone()
+    }
+
+    /// Waits for letters and takes all that are available, up to `count`.
+    pub async fn take(&mut self, letters: &mut Vec<Letter>, count: usize) {
+        self.letters.recv_many(letters, count).await;
+        let waiting = &self.sender.waiting;
         for letter in letters.iter() {
             match letter {
-                Letter::Tick { .. } => self.waiting.tick.store(false, Ordering::Relaxed),
+                Letter::Tick { .. } => waiting.tick.store(false, Ordering::Relaxed),
                 Letter::Event(slot, Event::Message(_)) => {
                     self.counters[*slot].messages.fetch_sub(1, Ordering::Relaxed);
                 }
                 Letter::Heartbeat(..) => {
-                    self.waiting.heartbeats.fetch_sub(1, Ordering::Relaxed);
+                    waiting.heartbeats.fetch_sub(1, Ordering::Relaxed);
                 }
-                Letter::Event(..) => {}
+                Letter::Event(..) | Letter::Persisted(_) => {}
             }
         }
-        taken
     }
 }
 
