@@ -6,7 +6,6 @@
 //! clocks.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use crate::raft::ready::ReadState;
 use crate::raft::replica::{ProposeError, Raft};
@@ -73,7 +72,7 @@ impl Raft {
 
     /// Returns the reads that a majority has confirmed, if an entry of this term is committed.
     pub(super) fn confirm_reads(&mut self) {
-        let (id, membership) = (self.id(), Arc::clone(self.membership()));
+        let id = self.id();
         let Some((leader, log)) = self.leader_and_log() else {
             return;
         };
@@ -81,7 +80,7 @@ impl Raft {
         if leader.reads.waiting.is_empty() || early {
             return;
         }
-        let now = leader.reads.round;
+        let (now, membership) = (leader.reads.round, log.memberships().newest());
         let confirmed = membership.reached(|node| if node == id { now } else { leader.progress[&node].round });
         let mut done = Vec::new();
         while let Some(read) = leader.reads.waiting.pop_front_if(|read| read.round <= confirmed) {

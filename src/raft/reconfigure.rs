@@ -8,8 +8,6 @@
 //!
 //! The leader changes the voters only if enough of them reply and have recently stored a new entry (`Proof`).
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
 use crate::limits;
@@ -301,7 +299,7 @@ impl Raft {
         if !is_committed {
             return;
         }
-        let membership = Arc::clone(self.membership());
+        let membership = self.membership();
         if membership.is_joint() {
             self.append_membership(&membership.after_joint());
             self.advance_commit();

@@ -42,7 +42,7 @@ pub struct Effects {
     pub install: Option<StateMark>,
     /// The current memberships, if they have changed.
     pub members: Option<Members>,
-    /// The latest hybrid time of an entry that was created here, to advance the node's clock.
+    /// The latest hybrid time of an entry that was created here, if the node's clock is behind it and must advance.
     pub stamped: Option<Hlc>,
     /// The applied entries, for the observer.
     pub applied: Vec<Applied>,
@@ -105,7 +105,8 @@ impl Core {
         }
         self.carry_snapshots(&mut effects);
         effects.members = self.changed_members();
-        effects.stamped = self.clock.and_then(|clock| clock.stamped());
+        let stamped = self.clock.and_then(|clock| clock.stamped());
+        effects.stamped = stamped.filter(|stamped| *stamped > now.hybrid);
         self.check();
         effects
     }
@@ -153,7 +154,11 @@ impl Core {
         }
         let write = persist.inspect(|write| self.note_write(write, now));
         effects.late_writes.extend(write);
-        effects.send.append(&mut send);
+        match effects.send.is_empty() {
+            // The usual case needs no allocation.
+            true => effects.send = send,
+            false => effects.send.append(&mut send),
+        }
         self.snapshots.offer(behind, &mut self.raft);
         if let Some((from, at)) = offered {
             self.snapshots.offered(from, at);

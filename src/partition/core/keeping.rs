@@ -101,6 +101,10 @@ impl Core {
         } else {
             self.keeping.compact_entries
         };
+        // Most flushes end here, and need not look at the followers and the size of the log.
+        if self.saved.applied.index.0 < base.0 + step {
+            return;
+        }
         let through = self.removable().min(self.saved.applied.index);
         if through.0 >= base.0 + step {
             effects.compact = Some(self.raft.compact(through));

@@ -135,12 +135,15 @@ impl Core {
     /// Proposes an empty batch to advance log time, if a lease ends or the last stamp is too old, and no entry in
     /// progress will advance it. Returns whether it did.
     pub(super) fn bring_time_forward(&mut self, now: Now) -> bool {
-        let (Some(clock), Some(deadline)) = (&mut self.clock, self.machine.next_deadline()) else {
+        let is_idle = self.raft.log().last().index == self.applied.index;
+        let Some(clock) = self.clock.as_mut().filter(|_| is_idle) else {
             return false;
         };
-        let idle = self.raft.log().last().index == self.applied.index;
+        let Some(deadline) = self.machine.next_deadline() else {
+            return false;
+        };
         let due = stamp_due(self.log_time, self.commanded, deadline);
-        if !idle || clock.stamp(now.monotonic) < due {
+        if clock.stamp(now.monotonic) < due {
             return false;
         }
         self.propose(now, Batch::default());
