@@ -144,7 +144,8 @@ pub const APPENDS_IN_FLIGHT_MAX: usize = 128;
 pub const APPEND_BYTES_IN_FLIGHT_MAX: usize = 8 * 1024 * 1024;
 /// The maximum size of uncommitted entries at a leader, in bytes. Above it, proposals are refused as overloaded.
 pub const UNCOMMITTED_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// The maximum size of the recent entries that a partition keeps in memory. Older ones are read from the log store.
+/// The maximum size of the recent entries that a partition keeps in memory for replicas that lack them. Older ones are
+/// read from the log store.
 pub const LOG_TAIL_BYTES_MAX: usize = 1024 * 1024;
 /// The maximum number of entries that a partition keeps for slow followers. A follower that needs older ones
 /// gets a snapshot.

@@ -5,6 +5,7 @@
 //! disk hangs while those of the others work.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -183,7 +184,9 @@ impl Raft {
     /// Sends each follower as many entries as its window allows.
     pub(super) fn replicate(&mut self) {
         let confirm_reads = self.begin_read_round();
-        for peer in self.followers() {
+        let mut previous = Bound::Unbounded;
+        while let Some(peer) = self.follower_after(previous) {
+            previous = Bound::Excluded(peer);
             let mut sent = false;
             while self.send_append(peer, false) {
                 sent = true;
@@ -295,7 +298,7 @@ impl Raft {
 
     /// Commits the entries that a majority has durably, if the last one is of this term (Raft section 5.4.2, figure 8).
     pub(super) fn advance_commit(&mut self) {
-        let (id, term, membership) = (self.id(), self.term(), Arc::clone(self.membership()));
+        let (id, term) = (self.id(), self.term());
         let Some((leader, log)) = self.leader_and_log() else {
             return;
         };
@@ -306,7 +309,7 @@ impl Raft {
                 leader.progress[&node].matched()
             }
         };
-        let held_by_majority = membership.reached(matched);
+        let held_by_majority = log.memberships().newest().reached(matched);
         let own = log.term_at(held_by_majority) == Some(term);
         if own && log.commit_to(held_by_majority) {
             while let Some((_, bytes)) = leader.uncommitted.pop_front_if(|(index, _)| *index <= held_by_majority) {
@@ -344,12 +347,20 @@ impl Raft {
             .min()
     }
 
-    /// All other members.
-    pub(super) fn followers(&self) -> Vec<NodeId> {
-        match &self.role {
-            RoleState::Leader(leader) => leader.progress.keys().copied().collect(),
-            RoleState::Follower(_) | RoleState::Candidate(_) => Vec::new(),
-        }
+    /// Removes the entries from memory that all live replicas have. A leader also keeps those for silent followers:
+    /// when they return, reading many small entries from the disk would block the event loop.
+    pub(super) fn evict_replicated(&mut self) {
+        let held = self.held_by_followers(u32::MAX).unwrap_or(self.held_by_live);
+        self.log.evict_through(held);
+    }
+
+    /// The next of the other members. A list of them would need an allocation in each call of [`Raft::ready`].
+    fn follower_after(&self, previous: Bound<NodeId>) -> Option<NodeId> {
+        let RoleState::Leader(leader) = &self.role else {
+            return None;
+        };
+        let mut later = leader.progress.range((previous, Bound::Unbounded));
+        later.next().map(|(peer, _)| *peer)
     }
 
     pub(super) fn leader_and_log(&mut self) -> Option<(&mut Leader, &mut Log)> {

@@ -404,6 +404,14 @@ impl Log {
         }
     }
 
+    /// Removes the content of the applied entries up to `through` from memory. They can still be read from the disk.
+    pub fn evict_through(&mut self, through: Index) {
+        let through = through.min(self.applied);
+        while let Some(entry) = self.tail.pop_front_if(|entry| entry.index <= through) {
+            self.tail_bytes -= entry.payload.len() + ENTRY_OVERHEAD;
+        }
+    }
+
     /// Compacts the log up to `through`, which must be applied, and returns the position of that entry.
     pub fn compact(&mut self, through: Index) -> Position {
         assert!(
@@ -414,9 +422,7 @@ impl Log {
         let Some(base) = self.position(through) else {
             return self.base;
         };
-        while let Some(entry) = self.tail.pop_front_if(|entry| entry.index <= through) {
-            self.tail_bytes -= entry.payload.len() + ENTRY_OVERHEAD;
-        }
+        self.evict_through(through);
         while self.runs.len() > 1 && self.runs[1].index <= through.next() {
             self.runs.pop_front();
         }

@@ -1,6 +1,7 @@
 //! The adapter for a replica of kapu's core.
 
 use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use kapu::raft::{
@@ -15,17 +16,20 @@ use crate::replica::{Durable, Entry, Letter, Replica, Role, Shape, View};
 pub struct Ours {
     raft: Raft,
     durable: Durable,
+    shelf: Shelf,
     under_way: VecDeque<Persist>,
     held: bool,
 }
 
-/// The entries at the start of the replica. Later ones are in its tail.
-struct Found(Vec<Entry>);
+/// A copy of the durable entries, from which the replica reads.
+#[derive(Clone)]
+struct Shelf(Arc<Mutex<Durable>>);
 
-impl EntryReader for Found {
+impl EntryReader for Shelf {
     fn read(&self, first: Index, last: Index, _bytes_max: usize) -> Vec<raft::Entry> {
+        let log = &self.0.lock().expect("one thread").log;
         let entry = |index: u64| {
-            let Entry { term, payload } = self.0[crate::replica::slot(index)].clone();
+            let Entry { term, payload } = log[crate::replica::slot(index)].clone();
             raft::Entry {
                 index: Index(index),
                 term: Term(term),
@@ -86,7 +90,9 @@ impl Ours {
                 term: entry.term.0,
                 payload: entry.payload,
             };
-            self.durable.write(first, entries.into_iter().map(entry));
+            let entries = entries.into_iter().map(entry);
+            self.shelf.0.lock().expect("one thread").write(first, entries.clone());
+            self.durable.write(first, entries);
         }
         Some(id)
     }
@@ -108,7 +114,7 @@ impl Replica for Ours {
             vote: (durable.vote != 0).then_some(NodeId(durable.vote)),
         };
         let rng = StdRng::seed_from_u64(shape.seed ^ (id << 32) ^ (boots << 40));
-        let reader = Box::new(Found(durable.log.clone()));
+        let shelf = Shelf(Arc::new(Mutex::new(durable.clone())));
         let applied = Index(durable.applied as u64);
         let membership = Membership::of_voters((1..=shape.nodes).map(|node| (NodeId(node), format!("node-{node}:1"))));
         Self {
@@ -118,10 +124,11 @@ impl Replica for Ours {
                 found(&durable.log),
                 applied,
                 membership,
-                reader,
+                Box::new(shelf.clone()),
                 rng,
             ),
             durable,
+            shelf,
             under_way: VecDeque::new(),
             held: false,
         }

@@ -3,6 +3,8 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::raft::{Config, HardState, Raft};
+use crate::types::NodeId;
 
 /// A disk that contains all completed writes.
 #[derive(Clone, Default)]
@@ -297,4 +299,101 @@ fn tail_stays_within_its_limit_once_applied() {
     }
     assert!(log.tail_bytes <= limits::LOG_TAIL_BYTES_MAX);
     assert_eq!(log.entries(Index(1), 1).len(), 1, "older entries are read back");
+}
+
+/// Three replicas whose writes complete at once. Node 1 leads.
+struct Group {
+    replicas: Vec<(Raft, Shelf)>,
+    /// This node receives nothing.
+    silent: Option<NodeId>,
+}
+
+impl Group {
+    fn new() -> Self {
+        let replica = |id| {
+            let config = Config {
+                id: NodeId(id),
+                heartbeat_ticks: 1,
+                election_ticks: 5,
+                terms_skipped_max: 0,
+            };
+            let members = Membership::of_voters((1..=3).map(|node| (NodeId(node), format!("node-{node}:1"))));
+            let (hard_state, log, shelf) = (HardState::default(), DurableLog::default(), Shelf::default());
+            let (reader, rng) = (Box::new(shelf.clone()), crate::env::rng(id, "raft"));
+            (
+                Raft::new(config, hard_state, log, Index(0), members, reader, rng),
+                shelf,
+            )
+        };
+        let replicas = (1..=3).map(replica).collect();
+        let mut group = Self { replicas, silent: None };
+        while !group.replicas[0].0.may_serve() {
+            group.replicas[0].0.tick();
+            group.settle();
+        }
+        group
+    }
+
+    /// Commits `count` entries, with a heartbeat before each.
+    fn commit(&mut self, count: usize) {
+        for _ in 0..count {
+            let leader = &mut self.replicas[0].0;
+            leader.tick();
+            leader.propose(vec!["entry".into()]).unwrap();
+            self.settle();
+        }
+    }
+
+    fn settle(&mut self) {
+        let work = |(raft, shelf): &mut (Raft, Shelf)| {
+            let ready = Some(raft.ready()).filter(|ready| !ready.is_empty())?;
+            if let Some(write) = ready.persist {
+                shelf.write(&write.entries);
+                raft.persisted(write.id);
+            }
+            Some(ready.send)
+        };
+        while let Some(messages) = self.replicas.iter_mut().find_map(work) {
+            for message in messages.into_iter().filter(|message| Some(message.to) != self.silent) {
+                self.replicas[message.to.0 as usize - 1].0.step(message);
+            }
+        }
+    }
+
+    /// The number of entries that each replica has in memory.
+    fn in_memory(&self) -> Vec<usize> {
+        self.replicas.iter().map(|(raft, _)| raft.log().tail.len()).collect()
+    }
+}
+
+/// Symptom: with hundreds of busy partitions, most of the memory of a node was old entries that no peer needed.
+#[test]
+fn entries_that_all_replicas_have_leave_the_memory() {
+    let mut group = Group::new();
+    group.commit(100);
+    assert!(
+        group.in_memory().iter().all(|count| *count <= 2),
+        "{:?}",
+        group.in_memory()
+    );
+}
+
+#[test]
+fn a_leader_keeps_entries_in_memory_until_a_silent_follower_has_them() {
+    let mut group = Group::new();
+    group.silent = Some(NodeId(3));
+    group.commit(100);
+    assert_eq!(group.in_memory()[0], 100);
+    group.silent = None;
+    group.commit(3);
+    assert!(group.in_memory()[0] <= 2, "{:?}", group.in_memory());
+}
+
+/// The follower may become the leader, and must then send these entries.
+#[test]
+fn a_follower_keeps_entries_in_memory_that_another_live_follower_lacks() {
+    let mut group = Group::new();
+    group.silent = Some(NodeId(3));
+    group.commit(8);
+    assert_eq!(group.in_memory()[1], 8);
 }
