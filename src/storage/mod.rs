@@ -116,7 +116,8 @@ pub struct LogWrite {
 
 /// The logs of all partitions of a node.
 ///
-/// - Writes complete in the order in which they were made.
+/// - Writes complete in the order in which they were made, also those of different partitions in one call. A node
+///   takes the completion of the last write of a call as proof that all of them are durable.
 /// - A read sees all completed writes, and may see later ones.
 /// - A write that cannot follow the earlier ones is a bug of the caller. The store refuses it with an error or a panic.
 pub trait LogStore: Send + Sync {

@@ -5,16 +5,55 @@ use std::sync::Arc;
 use kapu::clock::BoxFuture;
 use kapu::config::LogEngine;
 use kapu::env::Disk as _;
+use kapu::raft::{Entry, Position};
 use kapu::storage::conformance::{self, PARTITIONS};
 use kapu::storage::file::FileDisk;
 use kapu::storage::memory::{MemoryLog, MemoryState};
-use kapu::storage::{self, Fact, Identity, Opened, Options, Purpose, StorageError};
+use kapu::storage::{self, Fact, Identity, LogStore, LogWrite, Opened, Options, Purpose, Recovered, StorageError};
+use kapu::types::{Index, PartitionId};
 
 use crate::support::{entry, env_with_threads, identity, log_write, no_failure, runtime, small_options};
 
 #[test]
 fn the_log_in_memory_conforms() {
     let log = Arc::new(MemoryLog::default());
+    conformance::log_store(&mut || Arc::clone(&log) as _);
+}
+
+/// A store that keeps the order of its calls, but sorts the writes of each call by their partitions.
+#[derive(Default)]
+struct SortingLog(MemoryLog);
+
+impl LogStore for SortingLog {
+    fn recover(&self, partition: PartitionId) -> Result<Recovered, StorageError> {
+        self.0.recover(partition)
+    }
+
+    fn write(&self, mut writes: Vec<LogWrite>) {
+        writes.sort_by_key(|write| write.partition);
+        self.0.write(writes);
+    }
+
+    fn read(
+        &self,
+        partition: PartitionId,
+        first: Index,
+        last: Index,
+        bytes_max: usize,
+    ) -> Result<Vec<Entry>, StorageError> {
+        self.0.read(partition, first, last, bytes_max)
+    }
+
+    fn compact(&self, partition: PartitionId, through: Position) {
+        self.0.compact(partition, through);
+    }
+}
+
+/// With this store, a node would acknowledge entries that are not durable yet.
+#[test]
+#[should_panic(expected = "in the order in which they were given")]
+fn a_log_that_reorders_the_writes_of_one_call_does_not_conform() {
+    let log = Arc::new(SortingLog::default());
     conformance::log_store(&mut || Arc::clone(&log) as _);
 }
 

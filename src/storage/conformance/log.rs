@@ -10,9 +10,10 @@ use crate::types::{Index, NodeId, PartitionId, PersistId, Term};
 type Rule = fn(&dyn LogStore, PartitionId, PartitionId);
 
 /// The rules, each for two empty partitions.
-const RULES: [Rule; 11] = [
+const RULES: [Rule; 12] = [
     an_empty_log_is_empty,
     writes_complete_in_order,
+    the_writes_of_one_call_complete_in_order,
     entries_come_back_as_they_were_written,
     an_overwrite_replaces_the_suffix,
     reads_stop_at_the_limit_but_never_before_one_entry,
@@ -147,6 +148,23 @@ fn writes_complete_in_order(store: &dyn LogStore, p: PartitionId, q: PartitionId
     }
     completions.wait();
     assert_eq!(recover(store, p).log.last, at(1, 25));
+}
+
+fn the_writes_of_one_call_complete_in_order(store: &dyn LogStore, p: PartitionId, q: PartitionId) {
+    let mut completions = Completions::new();
+    let writes = (1..=25)
+        .flat_map(|index| [(q, index), (p, index)])
+        .map(|(partition, index)| LogWrite {
+            partition,
+            persist: persist(vec![entry(1, index, "x")]),
+            done: completions.next(),
+        });
+    store.write(writes.collect());
+    completions.wait();
+    assert_eq!(
+        [p, q].map(|partition| recover(store, partition).log.last),
+        [at(1, 25); 2]
+    );
 }
 
 fn entries_come_back_as_they_were_written(store: &dyn LogStore, p: PartitionId, _: PartitionId) {
