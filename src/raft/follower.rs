@@ -70,7 +70,14 @@ impl Raft {
             self.request_anchor(from, round);
         }
         self.log.commit_to(commit.min(matched));
-        self.held_by_live = self.held_by_live.max(compact);
+        self.accept_held_by_live(compact);
+    }
+
+    /// Records that all live replicas have the entries up to `held`. Even as the next leader, this replica need not send
+    /// them again, so they leave the memory.
+    pub(super) fn accept_held_by_live(&mut self, held: Index) {
+        self.held_by_live = self.held_by_live.max(held);
+        self.log.evict_through(held);
     }
 
     /// Requests an append with an anchor at the last entry. After a restart or a campaign, a replica does not know how

@@ -328,6 +328,8 @@ impl Raft {
             let own = self.log.durable().min(self.log.commit());
             let held = self.held_by_followers(2 * self.config.election_ticks);
             self.held_by_live = held.map_or(own, |held| held.min(own));
+            // Silent followers count here. When they return, reading each entry from the disk would block the loop.
+            self.log.evict_through(self.held_by_followers(u32::MAX).unwrap_or(own));
         }
     }
 
@@ -345,13 +347,6 @@ impl Raft {
             .filter(has_replied)
             .map(Progress::matched)
             .min()
-    }
-
-    /// Removes the entries from memory that all live replicas have. A leader also keeps those for silent followers:
-    /// when they return, reading many small entries from the disk would block the event loop.
-    pub(super) fn evict_replicated(&mut self) {
-        let held = self.held_by_followers(u32::MAX).unwrap_or(self.held_by_live);
-        self.log.evict_through(held);
     }
 
     /// The next of the other members. A list of them would need an allocation in each call of [`Raft::ready`].

@@ -365,7 +365,7 @@ impl Log {
         while let Some((_, through)) = self.writes.pop_front_if(|(written, _)| *written <= id) {
             self.durable = self.durable.max(through);
         }
-        self.evict();
+        self.evict_above_limit();
         self.durable > before
     }
 
@@ -389,12 +389,12 @@ impl Log {
             self.applied = entry.index;
             self.memberships.apply_to(entry.index);
         }
-        self.evict();
+        self.evict_above_limit();
         entries
     }
 
     /// Removes the content of old entries from memory if the tail is above its limit.
-    fn evict(&mut self) {
+    fn evict_above_limit(&mut self) {
         let keep = self.durable.min(self.applied);
         while self.tail_bytes > limits::LOG_TAIL_BYTES_MAX {
             let Some(entry) = self.tail.pop_front_if(|entry| entry.index <= keep) else {

@@ -340,9 +340,6 @@ impl Raft {
         self.fill_role_messages();
         let persist = self.take_persist();
         let apply = self.log.take_unapplied();
-        if !apply.is_empty() {
-            self.evict_replicated();
-        }
         let role_change = self.take_role_change();
         self.check(&before);
         Ready {

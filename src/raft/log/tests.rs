@@ -301,7 +301,7 @@ fn tail_stays_within_its_limit_once_applied() {
     assert_eq!(log.entries(Index(1), 1).len(), 1, "older entries are read back");
 }
 
-/// Three replicas whose writes complete at once. Node 1 leads.
+/// Three replicas whose writes complete at once. Node 1 leads. Their tests are here because they look at the tail.
 struct Group {
     replicas: Vec<(Raft, Shelf)>,
     /// This node receives nothing.
@@ -328,20 +328,22 @@ impl Group {
         let replicas = (1..=3).map(replica).collect();
         let mut group = Self { replicas, silent: None };
         while !group.replicas[0].0.may_serve() {
-            group.replicas[0].0.tick();
-            group.settle();
+            group.heartbeat();
         }
         group
     }
 
-    /// Commits `count` entries, with a heartbeat before each.
+    /// Commits `count` entries.
     fn commit(&mut self, count: usize) {
         for _ in 0..count {
-            let leader = &mut self.replicas[0].0;
-            leader.tick();
-            leader.propose(vec!["entry".into()]).unwrap();
+            self.replicas[0].0.propose(vec!["entry".into()]).unwrap();
             self.settle();
         }
+    }
+
+    fn heartbeat(&mut self) {
+        self.replicas[0].0.tick();
+        self.settle();
     }
 
     fn settle(&mut self) {
@@ -371,29 +373,23 @@ impl Group {
 fn entries_that_all_replicas_have_leave_the_memory() {
     let mut group = Group::new();
     group.commit(100);
-    assert!(
-        group.in_memory().iter().all(|count| *count <= 2),
-        "{:?}",
-        group.in_memory()
-    );
+    group.heartbeat();
+    // The followers apply the last entry only after this heartbeat.
+    assert_eq!(group.in_memory(), [0, 1, 1]);
 }
 
 #[test]
-fn a_leader_keeps_entries_in_memory_until_a_silent_follower_has_them() {
+fn only_the_leader_keeps_entries_in_memory_for_a_follower_that_is_down() {
     let mut group = Group::new();
+    group.heartbeat();
     group.silent = Some(NodeId(3));
     group.commit(100);
-    assert_eq!(group.in_memory()[0], 100);
+    group.heartbeat();
+    // Node 3 still counts as live, and node 2 may become its leader.
+    assert_eq!(group.in_memory()[..2], [100, 100]);
+    (0..20).for_each(|_| group.heartbeat());
+    assert_eq!(group.in_memory()[..2], [100, 0]);
     group.silent = None;
-    group.commit(3);
-    assert!(group.in_memory()[0] <= 2, "{:?}", group.in_memory());
-}
-
-/// The follower may become the leader, and must then send these entries.
-#[test]
-fn a_follower_keeps_entries_in_memory_that_another_live_follower_lacks() {
-    let mut group = Group::new();
-    group.silent = Some(NodeId(3));
-    group.commit(8);
-    assert_eq!(group.in_memory()[1], 8);
+    (0..5).for_each(|_| group.heartbeat());
+    assert_eq!(group.in_memory(), [0, 0, 0]);
 }
