@@ -73,7 +73,7 @@ fn mark_found(data_dir: &Path, addresses: &mut Addresses, address: &str) {
 }
 
 /// A node does not say its name if it has other certificates, or at its peer port. Then it counts as a rival.
-fn is_rival(name: &str, reply: &Result<NodeStatus, CallError>) -> bool {
+fn may_be_rival(name: &str, reply: &Result<NodeStatus, CallError>) -> bool {
     match reply {
         Ok(found) => found.cluster == name && found.cluster_id != ClusterId::default(),
         Err(error) => error.unauthenticated().is_some() || error.reason() == ONLY_FOR_PEERS,
@@ -127,8 +127,8 @@ async fn ask_others(
     }
 }
 
-/// Refuses the start of a restored or recovered node that is still alone, if a rival may grant locks. If this node
-/// listened first, a rival in its pause could find it, and that rival would end.
+/// Refuses the start of a restored or recovered node that is still alone, if a rival may grant locks. Call this before
+/// the node listens. Otherwise a recovered node that started earlier could find this node, and end in its place.
 pub async fn check_before_listening(
     env: &Env,
     home: &Home,
@@ -150,10 +150,15 @@ pub async fn check_before_listening(
     let replies = tokio::select! {
         biased;
         replies = ask_others(&client, known.keys().cloned().collect(), &config.node) => replies,
-        () = SystemClock.sleep(START_DELAY_MAX) => return Ok(()),
+        () = SystemClock.sleep(START_DELAY_MAX) => {
+            tracing::warn!(
+                "the search at the old addresses has not ended after {START_DELAY_MAX:?}; this node starts, and searches again"
+            );
+            return Ok(());
+        }
     };
-    // Most starts then need not read the log twice.
-    if !replies.iter().any(|(_, reply)| is_rival(&home.cluster, reply)) {
+    // `stored_cluster` reads the log, so it is called only if a possible rival has replied.
+    if !replies.iter().any(|(_, reply)| may_be_rival(&home.cluster, reply)) {
         return Ok(());
     }
     let predecessors = match stored_cluster(env, home).await {
@@ -231,7 +236,8 @@ async fn search(
             }
             mark_found(data_dir, &mut known, address);
             let why = explain(rival, address, data_dir);
-            // The first round counts also without a pause: two nodes that start together both pass the earlier check.
+            // In the first round, a rival ends this node even without a pause. Two nodes that start together both pass
+            // the earlier check.
             if may_grant && is_alone && (is_start && round == 0 || status.pause_seconds() > 0) {
                 return Err(Failure::new(Exit::NeedsOperator, why));
             }
@@ -284,7 +290,7 @@ struct OwnCluster<'a> {
 
 /// What kind of rival has sent `reply`, and whether it may grant locks now.
 fn rival_of(own: &OwnCluster, reply: &Result<NodeStatus, CallError>) -> Option<(&'static str, bool)> {
-    if !is_rival(own.name, reply) {
+    if !may_be_rival(own.name, reply) {
         return None;
     }
     Some(match reply {

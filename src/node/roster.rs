@@ -165,7 +165,7 @@ impl NodeRoster {
     #[must_use]
     pub fn members(&self) -> BTreeMap<NodeId, Member> {
         let state = self.lock();
-        let members = state.newest().flat_map(|members| members.newest.members());
+        let members = state.system_members().flat_map(|members| members.newest.members());
         members.map(|(node, member)| (*node, member.clone())).collect()
     }
 
@@ -253,13 +253,13 @@ impl State {
         self.newest_map().predecessors.contains(&cluster)
     }
 
-    fn newest(&self) -> impl Iterator<Item = &Members> {
+    fn system_members(&self) -> impl Iterator<Item = &Members> {
         self.system.iter()
     }
 
     fn is_member(&self, node: NodeId) -> bool {
-        let mut newest = self.newest();
-        self.map.nodes.contains_key(&node) || newest.any(|members| members.newest.members().contains_key(&node))
+        let mut system = self.system_members();
+        self.map.nodes.contains_key(&node) || system.any(|members| members.newest.members().contains_key(&node))
     }
 
     /// Removes nodes that are not members until there is room for `node`.
@@ -293,7 +293,7 @@ impl State {
     ) -> BTreeMap<NodeId, Vec<String>> {
         let reported = self.reported.iter().filter(|(node, _)| !self.was_removed(**node));
         let reported = reported.map(|(node, said)| (node, &said.peer_address));
-        let of_members = self.newest().flat_map(|members| {
+        let of_members = self.system_members().flat_map(|members| {
             let both = members.newest.members().iter().chain(members.applied.members());
             both.map(|(node, member)| (node, &member.address))
         });

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use tokio::net::TcpStream;
 
-use super::{IF_BOTH_GRANTED, is_rival, remembered, store};
+use super::{IF_BOTH_GRANTED, may_be_rival, remembered, store};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
 use crate::client::Client;
@@ -60,7 +60,7 @@ impl OldCluster<'_> {
         let client = Client::connect_with(addresses, credentials).await?;
         for (at, reply) in client.administrator().status().await {
             let why = match &reply {
-                reply if is_rival(self.name, reply) => Some(self.describe(&at, reply)),
+                reply if may_be_rival(self.name, reply) => Some(self.describe(&at, reply)),
                 Ok(_) => None,
                 Err(error) => accepts_connections(&at).await.then(|| {
                     format!(
@@ -170,7 +170,7 @@ mod tests {
                 predecessors: predecessors.iter().copied().map(ClusterId).collect(),
                 ..NodeStatus::default()
             });
-            is_rival(old.name, &reply).then(|| old.describe("b:1", &reply))
+            may_be_rival(old.name, &reply).then(|| old.describe("b:1", &reply))
         };
         let living = objection("kapu", 7, &[]).unwrap();
         assert!(living.contains("node 2 of the old cluster runs at b:1"), "{living}");
