@@ -29,7 +29,7 @@ impl Exchange {
         let exchange = Self {
             own: config.node_id,
             mailboxes: Mailboxes::new(queues.mailboxes).into(),
-            loops: queues.ticks,
+            loops: queues.senders,
             roster: roster.into(),
             directory: Directory::new(config).into(),
         };

@@ -15,7 +15,7 @@ use crate::hlc::SharedHybridClock;
 use crate::metrics::Metrics;
 use crate::partition::core::{AppliedEntry, Core, Effects, Flush, Members};
 use crate::partition::event::Event;
-use crate::partition::event_loop::{SharedEffects, WriteGroup};
+use crate::partition::event_loop::{LoopWrites, SharedEffects};
 use crate::partition::failure::Failure;
 use crate::partition::log_clock::Now;
 use crate::partition::mailbox::Mailbox;
@@ -179,12 +179,12 @@ impl Actor {
     }
 
     /// Processes the waiting events, and adds the write that they need to `writes`.
-    pub(super) fn begin_turn(&mut self, now: Now, writes: &mut WriteGroup) -> Turn {
+    pub(super) fn begin_turn(&mut self, now: Now, writes: &mut LoopWrites) -> Turn {
         let is_last = self.events.iter().any(|event| matches!(event, Event::Stop));
         self.core.set_subscribed(self.shared.feed.has_subscribers());
         self.events.drain(..).for_each(|event| self.core.handle(event));
         let (persist, flush) = self.core.begin_flush(now);
-        writes.extend(self.mailbox.slot(), self.partition, persist);
+        writes.add(self.mailbox.slot(), self.partition, persist);
         Turn { flush, is_last }
     }
 
@@ -233,7 +233,7 @@ impl Actor {
             let _ = self.shared.hybrid.observe(stamped);
         }
         let partition = self.partition;
-        together.late_writes.extend(self.mailbox.slot(), partition, late_writes);
+        together.late_writes.add(self.mailbox.slot(), partition, late_writes);
         together
             .messages
             .extend(send.into_iter().map(|message| (partition, message)));

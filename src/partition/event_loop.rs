@@ -25,7 +25,7 @@ const EVENTS_MAX: usize = 4096;
 #[derive(Default)]
 pub(super) struct SharedEffects {
     /// The writes that are only known after entries were applied, such as a new stamp of log time.
-    pub late_writes: WriteGroup,
+    pub late_writes: LoopWrites,
     pub messages: Vec<(PartitionId, Message)>,
     /// The log entries up to these positions may be removed.
     pub compact: Vec<(PartitionId, Position)>,
@@ -33,20 +33,21 @@ pub(super) struct SharedEffects {
 
 /// The writes of several partitions, which the log store gets together.
 #[derive(Default)]
-pub(super) struct WriteGroup {
+pub(super) struct LoopWrites {
     writes: Vec<LogWrite>,
-    /// For each write: the position of its partition in the loop, and its id.
+    /// For each write: the slot of its partition, and its id.
     ids: Vec<(usize, PersistId)>,
 }
 
-impl WriteGroup {
-    /// Adds the writes of the partition at position `slot` of the loop.
-    pub fn extend(&mut self, slot: usize, partition: PartitionId, writes: impl IntoIterator<Item = Persist>) {
+impl LoopWrites {
+    /// Adds the writes of the partition in `slot`.
+    pub fn add(&mut self, slot: usize, partition: PartitionId, writes: impl IntoIterator<Item = Persist>) {
         for persist in writes {
             self.ids.push((slot, persist.id));
             self.writes.push(LogWrite {
                 partition,
                 persist,
+                // `EventLoop::write` sets the completion of the last write, which reports all of them.
                 done: Box::new(|| ()),
             });
         }
@@ -116,7 +117,7 @@ impl EventLoop {
     fn begin_turns(&mut self, watch: &mut PanicWatch) {
         // One reading for all partitions. It comes after the events, so no lease begins before its request.
         let now = self.shared.now();
-        let mut writes = WriteGroup::default();
+        let mut writes = LoopWrites::default();
         for slot in self.ready.drain(..) {
             let Some(actor) = &mut self.actors[slot] else { continue };
             watch.0 = actor.partition();
@@ -192,7 +193,7 @@ impl EventLoop {
     }
 
     /// Starts the writes. They complete in order, so the last one reports them all, with one letter.
-    fn write(&self, WriteGroup { mut writes, ids }: WriteGroup) {
+    fn write(&self, LoopWrites { mut writes, ids }: LoopWrites) {
         let Some(last) = writes.last_mut() else { return };
         let sender = self.inbox.sender();
         last.done = self.timed(move || sender.persisted(ids));

@@ -55,7 +55,7 @@ pub enum Letter {
     },
     /// A heartbeat of another node, for all partitions of the loop.
     Heartbeat(NodeId, Arc<NodeHeartbeat>),
-    /// These writes are durable, each of the partition at this position of the loop.
+    /// Durable writes: for each, the slot of its partition and its id.
     Persisted(Vec<(usize, PersistId)>),
 }
 
@@ -87,7 +87,7 @@ pub struct Queues {
     /// The inbox of each event loop.
     pub inboxes: Vec<Inbox>,
     /// One for each event loop.
-    pub ticks: Vec<LoopSender>,
+    pub senders: Vec<LoopSender>,
 }
 
 impl Queues {
@@ -95,16 +95,16 @@ impl Queues {
     #[must_use]
     pub fn new(partitions: usize, loops: usize) -> Self {
         let node = Arc::<NodeBudget>::default();
-        let (ticks, mut inboxes): (Vec<_>, Vec<_>) = (0..loops.clamp(1, partitions)).map(|_| queue()).unzip();
+        let (senders, mut inboxes): (Vec<_>, Vec<_>) = (0..loops.clamp(1, partitions)).map(|_| queue()).unzip();
         let mailboxes = (0..partitions).map(|partition| {
-            let at = event_loop_of(partition, ticks.len());
+            let at = event_loop_of(partition, senders.len());
             let counters = Arc::<Counters>::default();
             let slot = inboxes[at].counters.len();
             inboxes[at].counters.push(Arc::clone(&counters));
             Mailbox {
                 event_loop: at,
                 slot,
-                letters: ticks[at].letters.clone(),
+                letters: senders[at].letters.clone(),
                 counters,
                 node: Arc::clone(&node),
             }
@@ -112,7 +112,7 @@ impl Queues {
         Self {
             mailboxes: mailboxes.collect(),
             inboxes,
-            ticks,
+            senders,
         }
     }
 }
@@ -127,17 +127,17 @@ fn event_loop_of(partition: usize, loops: usize) -> usize {
 }
 
 fn queue() -> (LoopSender, Inbox) {
-    let (sender, receiver) = mpsc::unbounded_channel();
-    let ticks = LoopSender {
-        letters: sender,
+    let (letters, receiver) = mpsc::unbounded_channel();
+    let sender = LoopSender {
+        letters,
         waiting: Arc::default(),
     };
     let inbox = Inbox {
         letters: receiver,
         counters: Vec::new(),
-        sender: ticks.clone(),
+        sender: sender.clone(),
     };
-    (ticks, inbox)
+    (sender, inbox)
 }
 
 impl LoopSender {
@@ -465,7 +465,7 @@ mod tests {
     #[test]
     fn ticks_that_wait_are_one_tick() {
         let mut queues = Queues::new(5, 2);
-        (0..10).for_each(|_| queues.ticks[1].tick(false));
+        (0..10).for_each(|_| queues.senders[1].tick(false));
         assert_eq!(queues.inboxes.iter_mut().map(drain).collect::<Vec<_>>(), [0, 1]);
     }
 }

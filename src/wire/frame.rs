@@ -200,7 +200,8 @@ fn decode_header(bytes: &[u8]) -> Result<(FrameHeader, Fields<'_>), DecodeError>
         sequence: 0,
         hlc: Hlc(0),
     };
-    let (mut fields, mut messages) = (Fields::of(bytes), None);
+    let (mut fields, mut from_first_message) = (Fields::of(bytes), None);
+    // `from_here` is a copy from before the read.
     while let (from_here, Some(field)) = (fields, fields.read()?) {
         match field.number {
             1 => header.cluster_name_hash = field.fixed64()?,
@@ -210,7 +211,7 @@ fn decode_header(bytes: &[u8]) -> Result<(FrameHeader, Fields<'_>), DecodeError>
             5 => header.node.incarnation = Incarnation(counter("an incarnation", field)?),
             6 => header.sequence = counter("a sequence number", field)?,
             7 => header.node.client_address = decode_address(field)?,
-            8 => messages = messages.or(Some(from_here)),
+            8 => from_first_message = from_first_message.or(Some(from_here)),
             10 => header.earlier = decode_lives(field.bytes()?)?,
             11 => header.node.peer_address = decode_address(field)?,
             9 => header.hlc = Hlc(field.fixed64()?),
@@ -242,7 +243,7 @@ fn decode_header(bytes: &[u8]) -> Result<(FrameHeader, Fields<'_>), DecodeError>
             "the frame has a cluster id and a greeting, or neither",
         ));
     }
-    Ok((header, messages.unwrap_or(fields)))
+    Ok((header, from_first_message.unwrap_or(fields)))
 }
 
 fn decode_greeting(bytes: &[u8]) -> Result<Greeting, DecodeError> {

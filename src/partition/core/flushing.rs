@@ -42,7 +42,7 @@ pub struct Effects {
     pub install: Option<StateMark>,
     /// The current memberships, if they have changed.
     pub members: Option<Members>,
-    /// The latest hybrid time of an entry that was created here, if the node's clock is behind it and must advance.
+    /// The latest hybrid time of an entry that was created here. `None` unless it is ahead of the node's clock.
     pub stamped: Option<Hlc>,
     /// The applied entries, for the observer.
     pub applied: Vec<Applied>,
