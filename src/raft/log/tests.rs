@@ -368,7 +368,7 @@ impl Group {
     }
 }
 
-/// Symptom: with hundreds of busy partitions, most of the memory of a node was old entries that no peer needed.
+/// Symptom: half of the memory of a busy node was old entries that no peer needed.
 #[test]
 fn entries_that_all_replicas_have_leave_the_memory() {
     let mut group = Group::new();
