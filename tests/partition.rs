@@ -179,6 +179,7 @@ fn deposed_leader_returns_unknown_outcomes_to_its_callers() {
             commit: Index(0),
             round: 0,
             compact: Index(0),
+            held_by_all: Index(0),
         },
     );
     replicas.node(leader).settle();

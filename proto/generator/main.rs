@@ -83,7 +83,8 @@ fn with_json(mut builder: tonic_prost_build::Builder) -> tonic_prost_build::Buil
             for_nodes("serde(with = \"super::json::text\")"),
         );
     }
-    builder
+    // Frames of earlier versions do not have this field.
+    builder.field_attribute(".kapu.v1.Heartbeat.held_by_all", for_nodes("serde(default)"))
 }
 
 /// The description of the services for clients, for gRPC reflection.

@@ -62,7 +62,14 @@ impl Raft {
     }
 
     /// Handles a heartbeat. Its commit index is never greater than the last acknowledgement of this replica.
-    pub(super) fn handle_heartbeat(&mut self, from: NodeId, commit: Index, round: u64, compact: Index) {
+    pub(super) fn handle_heartbeat(
+        &mut self,
+        from: NodeId,
+        commit: Index,
+        round: u64,
+        compact: Index,
+        held_by_all: Index,
+    ) {
         self.record_leader(from, round);
         let (matched, round) = (self.follower().matched, self.follower().round);
         self.send(from, Body::HeartbeatResponse { round });
@@ -70,14 +77,8 @@ impl Raft {
             self.request_anchor(from, round);
         }
         self.log.commit_to(commit.min(matched));
-        self.accept_held_by_live(compact);
-    }
-
-    /// Records that all live replicas have the entries up to `held`. Even as the next leader, this replica need not send
-    /// them again, so they leave the memory.
-    pub(super) fn accept_held_by_live(&mut self, held: Index) {
-        self.held_by_live = self.held_by_live.max(held);
-        self.log.evict_through(held);
+        self.held_by_live = self.held_by_live.max(compact);
+        self.log.evict_through(held_by_all);
     }
 
     /// Requests an append with an anchor at the last entry. After a restart or a campaign, a replica does not know how

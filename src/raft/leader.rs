@@ -171,13 +171,24 @@ impl Raft {
     pub(super) fn send_heartbeats(&mut self) {
         self.note_held_by_live();
         let (commit, compact) = (self.log.commit(), self.held_by_live);
+        // Followers that are down count too. When they return, reading each entry from the disk would block the loop.
+        let held_by_all = self.held_by_followers(u32::MAX).unwrap_or(commit);
+        self.log.evict_through(held_by_all);
         let Some((leader, _)) = self.leader_and_log() else {
             return;
         };
         let round = leader.reads.round();
         let of = |(peer, progress): (&NodeId, &Progress)| (*peer, commit.min(progress.matched()));
         for (peer, commit) in leader.progress.iter().map(of).collect::<Vec<_>>() {
-            self.send(peer, Body::Heartbeat { commit, round, compact });
+            self.send(
+                peer,
+                Body::Heartbeat {
+                    commit,
+                    round,
+                    compact,
+                    held_by_all,
+                },
+            );
         }
     }
 
@@ -328,8 +339,6 @@ impl Raft {
             let own = self.log.durable().min(self.log.commit());
             let held = self.held_by_followers(2 * self.config.election_ticks);
             self.held_by_live = held.map_or(own, |held| held.min(own));
-            // Silent followers count here. When they return, reading each entry from the disk would block the loop.
-            self.log.evict_through(self.held_by_followers(u32::MAX).unwrap_or(own));
         }
     }
 

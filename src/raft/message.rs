@@ -159,6 +159,9 @@ pub enum Body {
         round: u64,
         /// All live replicas have the entries up to here durably, so the receiver may compact them.
         compact: Index,
+        /// All members have the entries up to here, also those that are down, so the receiver need not keep them in
+        /// memory.
+        held_by_all: Index,
     },
     /// The reply to a heartbeat.
     HeartbeatResponse {

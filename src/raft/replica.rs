@@ -276,7 +276,12 @@ impl Raft {
                 commit,
                 round,
             } => self.handle_append(from, prev, entries, commit, round),
-            Body::Heartbeat { commit, round, compact } => self.handle_heartbeat(from, commit, round, compact),
+            Body::Heartbeat {
+                commit,
+                round,
+                compact,
+                held_by_all,
+            } => self.handle_heartbeat(from, commit, round, compact, held_by_all),
             Body::AppendResponse { matched, round } => self.handle_append_response(from, matched, round),
             Body::AppendRejected { prev, hint, round } => self.handle_append_rejected(from, prev, hint, round),
             Body::HeartbeatResponse { round } => self.handle_heartbeat_response(from, round),

@@ -103,7 +103,7 @@ impl Raft {
         if commit.term == self.term() && self.log.position(commit.index) == Some(commit) && self.has_state() {
             self.record_leader(from, 0);
             self.log.commit_to(commit.index);
-            self.accept_held_by_live(compact);
+            self.held_by_live = self.held_by_live.max(compact);
         }
         self.check(&before);
     }

@@ -77,3 +77,15 @@ pub(super) mod text {
         Ok(percent_decode_str(&String::deserialize(source)?).collect())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_heartbeat_of_an_earlier_version_is_read() {
+        let bytes = from_line::<pb::Heartbeat>(br#"{"commit":3,"round":2,"compact":1}"#).unwrap();
+        let heartbeat = pb::Heartbeat::decode(bytes).unwrap();
+        assert_eq!((heartbeat.compact, heartbeat.held_by_all), (1, 0));
+    }
+}

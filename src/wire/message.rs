@@ -71,10 +71,16 @@ fn encode_body(out: &mut Vec<u8>, body: &Body) {
             round,
             hint: position(hint),
         }),
-        Body::Heartbeat { commit, round, compact } => PbBody::Heartbeat(pb::Heartbeat {
+        Body::Heartbeat {
+            commit,
+            round,
+            compact,
+            held_by_all,
+        } => PbBody::Heartbeat(pb::Heartbeat {
             commit: commit.0,
             round,
             compact: compact.0,
+            held_by_all: held_by_all.0,
         }),
         Body::HeartbeatResponse { round } => PbBody::HeartbeatResponse(pb::HeartbeatResponse { round }),
         Body::TimeoutNow { stays } => PbBody::TimeoutNow(pb::TimeoutNow { stays }),
@@ -166,10 +172,11 @@ fn decode_body(field: Field<'_>, term: Term) -> Result<Body, DecodeError> {
             round,
         })?,
         9 => decode_rejected(fields)?,
-        10 => counters(fields).map(|[commit, round, compact]| Body::Heartbeat {
+        10 => counters(fields).map(|[commit, round, compact, held_by_all]| Body::Heartbeat {
             commit: Index(commit),
             round,
             compact: Index(compact),
+            held_by_all: Index(held_by_all),
         })?,
         11 => counters(fields).map(|[round]| Body::HeartbeatResponse { round })?,
         12 => Body::TimeoutNow {

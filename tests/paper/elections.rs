@@ -16,6 +16,7 @@ fn heartbeat() -> Body {
         commit: Index(0),
         round: 0,
         compact: Index(0),
+        held_by_all: Index(0),
     }
 }
 

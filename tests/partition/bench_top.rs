@@ -486,6 +486,7 @@ impl Bench {
                 commit: Index(0),
                 round: 0,
                 compact: Index(0),
+                held_by_all: Index(0),
             },
         );
         self.settle();

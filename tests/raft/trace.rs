@@ -155,7 +155,9 @@ fn text(body: &Body) -> String {
             let round = unless_zero("round", *round);
             format!("{kind} prev={prev} hint={}{round}", position(*hint))
         }
-        Body::Heartbeat { commit, round, compact } => {
+        Body::Heartbeat {
+            commit, round, compact, ..
+        } => {
             let (round, compact) = (unless_zero("round", *round), unless_zero("compact", compact.0));
             format!("{kind} commit={commit}{round}{compact}")
         }

@@ -444,6 +444,7 @@ fn frame() -> Bytes {
             commit: Index(300),
             round: 9,
             compact: Index(200),
+            held_by_all: Index(100),
         },
         Body::HeartbeatResponse { round: 9 },
         Body::TimeoutNow { stays: true },

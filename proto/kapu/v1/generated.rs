@@ -3399,6 +3399,10 @@ pub struct Heartbeat {
     pub round: u64,
     #[prost(uint64, tag = "3")]
     pub compact: u64,
+    /// All members have the entries up to here, also those that are down. Earlier versions do not send it.
+    #[prost(uint64, tag = "4")]
+    #[cfg_attr(feature = "node", serde(default))]
+    pub held_by_all: u64,
 }
 #[cfg_attr(
     feature = "node",

@@ -378,17 +378,16 @@ fn entries_that_all_replicas_have_leave_the_memory() {
     assert_eq!(group.in_memory(), [0, 1, 1]);
 }
 
+/// Symptom: after a change of leader, a node that returned stalled the new leader for seconds, and caused elections.
+/// Cause: only the old leader had kept the entries for it, and the new one read each of them from a slow disk.
 #[test]
-fn only_the_leader_keeps_entries_in_memory_for_a_follower_that_is_down() {
+fn all_replicas_keep_entries_in_memory_for_a_follower_that_is_down() {
     let mut group = Group::new();
     group.heartbeat();
     group.silent = Some(NodeId(3));
     group.commit(100);
-    group.heartbeat();
-    // Node 3 still counts as live, and node 2 may become its leader.
-    assert_eq!(group.in_memory()[..2], [100, 100]);
     (0..20).for_each(|_| group.heartbeat());
-    assert_eq!(group.in_memory()[..2], [100, 0]);
+    assert_eq!(group.in_memory()[..2], [100, 100]);
     group.silent = None;
     (0..5).for_each(|_| group.heartbeat());
     assert_eq!(group.in_memory(), [0, 0, 0]);

@@ -128,10 +128,13 @@ fn body() -> impl Strategy<Value = (Body, u64)> {
             hint,
             round
         }),
-        (counter(), counter(), counter()).prop_map(|(commit, round, compact)| Body::Heartbeat {
-            commit: Index(commit),
-            round,
-            compact: Index(compact)
+        (counter(), counter(), counter(), counter()).prop_map(|(commit, round, compact, held_by_all)| {
+            Body::Heartbeat {
+                commit: Index(commit),
+                round,
+                compact: Index(compact),
+                held_by_all: Index(held_by_all),
+            }
         }),
         counter().prop_map(|round| Body::HeartbeatResponse { round }),
         any::<bool>().prop_map(|stays| Body::TimeoutNow { stays }),
