@@ -74,7 +74,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets another storage than redb on the disk of the environment. [`Opened`] documents what it must provide;
+    /// Sets your own storage on the disk of the environment. [`Opened`] documents what it must provide;
     /// [`crate::storage::conformance`] tests logs and rows. [`NodeConfig::log_engine`] has no effect then.
     #[must_use]
     pub fn storage(
