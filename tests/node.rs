@@ -9,6 +9,8 @@ mod bench_top;
 mod calls;
 #[path = "node/events.rs"]
 mod events;
+#[path = "node/fetches.rs"]
+mod fetches;
 #[path = "node/leaders.rs"]
 mod leaders;
 #[path = "node/membership.rs"]

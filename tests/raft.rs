@@ -17,6 +17,8 @@ mod counts;
 mod disk;
 #[path = "raft/electable.rs"]
 mod electable;
+#[path = "raft/fetches.rs"]
+mod fetches;
 #[path = "raft/joins.rs"]
 mod joins;
 #[path = "raft/lab.rs"]

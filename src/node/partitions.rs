@@ -170,7 +170,7 @@ fn publish_restored(feed: &Feed, partition: PartitionId, through: Index) {
     }
 }
 
-/// Reads older log entries of a partition for Raft.
+/// Reads the entries that a partition applies after a restart.
 struct Reader {
     partition: PartitionId,
     log: Arc<dyn LogStore>,

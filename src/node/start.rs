@@ -25,7 +25,7 @@ use crate::node::roster::NodeRoster;
 use crate::node::{Node, NodeFailure, NodeHandle, Running, StartError, checks, housekeeping, ticker};
 use crate::partition::actor::{OnFailure, OnMembers};
 use crate::partition::snapshots::SnapshotShared;
-use crate::partition::{Failure, Shared};
+use crate::partition::{Failure, Fetcher, Shared};
 use crate::raft::Membership;
 use crate::storage::{self, Fact, FailureHandler, Origin, PeerLife, Purpose, Remember, StorageError};
 use crate::types::{FeatureLevel, NodeId, PartitionId};
@@ -75,6 +75,7 @@ impl NodeBuilder {
         let shared = Shared {
             clock: Arc::clone(&env.clock),
             hybrid,
+            fetcher: Fetcher::start(&env, &opened.log, on_failure(&failure)),
             log: opened.log,
             state: opened.state,
             outbound: Arc::clone(&exchange) as _,

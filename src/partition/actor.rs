@@ -17,6 +17,7 @@ use crate::partition::core::{AppliedEntry, Core, Effects, Flush, Members};
 use crate::partition::event::Event;
 use crate::partition::event_loop::{LoopWrites, SharedEffects};
 use crate::partition::failure::Failure;
+use crate::partition::fetcher::Fetcher;
 use crate::partition::log_clock::Now;
 use crate::partition::mailbox::Mailbox;
 use crate::partition::observer::Observer;
@@ -46,6 +47,8 @@ pub struct Shared {
     pub hybrid: Arc<SharedHybridClock>,
     /// The log store.
     pub log: Arc<dyn LogStore>,
+    /// Reads old entries from the log store.
+    pub fetcher: Fetcher,
     /// The state store.
     pub state: Arc<dyn StateStore>,
     /// The connections to the peers.
@@ -203,6 +206,7 @@ impl Actor {
         let Effects {
             late_writes,
             send,
+            fetch,
             save,
             compact,
             snapshots,
@@ -238,6 +242,9 @@ impl Actor {
             .messages
             .extend(send.into_iter().map(|message| (partition, message)));
         together.compact.extend(compact.map(|through| (partition, through)));
+        for fetch in fetch {
+            self.shared.fetcher.fetch(partition, fetch, &self.mailbox);
+        }
         if let Some((mark, rows)) = save {
             let (mailbox, saved) = (self.mailbox.clone(), mark.clone());
             let done = Box::new(move || mailbox.push(Event::StateSaved(saved)));

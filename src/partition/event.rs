@@ -10,8 +10,8 @@ use crate::map::Assignment;
 use crate::partition::mailbox::Place;
 use crate::partition::snapshots::Finished;
 use crate::partition::watches::WatchRequest;
-use crate::raft::{Leadership, Message, Position, ReconfigureError, SnapshotRows};
-use crate::storage::StateMark;
+use crate::raft::{Entry, Fetch, Leadership, Message, Position, ReconfigureError, SnapshotRows};
+use crate::storage::{StateMark, StorageError};
 use crate::types::{NodeId, PersistId};
 
 /// An event that a partition processes.
@@ -33,6 +33,8 @@ pub enum Event {
     Message(Message),
     /// This write to the log and all earlier ones are durable.
     Persisted(PersistId),
+    /// Old entries for a follower were read from the disk, or could not be read.
+    Fetched(Box<(Fetch, Result<Vec<Entry>, StorageError>)>),
     /// The rows of the state are durable up to this mark.
     StateSaved(StateMark),
     /// A caller proposes a command.

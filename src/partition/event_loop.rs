@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use crate::config::NodeConfig;
 use crate::metrics::seconds;
-use crate::partition::actor::{Actor, OnFailure, Shared, Turn};
+use crate::partition::actor::{Actor, Shared, Turn};
 use crate::partition::event::Event;
-use crate::partition::failure::Failure;
+use crate::partition::failure::PanicWatch;
 use crate::partition::mailbox::{Inbox, Letter};
 use crate::partition::sleepers::{Sleepers, Summary};
 use crate::raft::{Message, Persist, Position};
@@ -50,18 +50,6 @@ impl LoopWrites {
                 // `EventLoop::write` sets the completion of the last write, which reports all of them.
                 done: Box::new(|| ()),
             });
-        }
-    }
-}
-
-/// Fails the node if it is dropped during a panic: to continue without these partitions could break a guarantee. It
-/// names the partition that had the last turn.
-struct PanicWatch(PartitionId, OnFailure);
-
-impl Drop for PanicWatch {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            (self.1)(Failure::Panicked(self.0));
         }
     }
 }

@@ -13,13 +13,27 @@ use bytes::Bytes;
 use crate::limits;
 use crate::raft::log::{ENTRY_OVERHEAD, Log};
 use crate::raft::membership::is_membership;
-use crate::raft::message::{Body, Position};
+use crate::raft::message::{Body, Entry, Position};
 use crate::raft::progress::{Mode, Progress};
 use crate::raft::read::Reads;
 use crate::raft::reconfigure::Proof;
-use crate::raft::replica::{ProposeError, Raft, RoleState};
+use crate::raft::replica::{Raft, RoleState};
 use crate::raft::transfer::Transfer;
 use crate::types::{Index, NodeId};
+
+/// Why a proposal was refused. Definite: nothing was appended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProposeError {
+    /// This replica is not the leader.
+    #[error("this replica does not lead")]
+    NotLeader,
+    /// The leader is transferring its leadership.
+    #[error("the leadership is being transferred")]
+    HandingOver,
+    /// The limit of uncommitted bytes is reached.
+    #[error("too many bytes are not committed yet")]
+    Overloaded,
+}
 
 /// The state of a leader.
 pub struct Leader {
@@ -171,7 +185,7 @@ impl Raft {
     pub(super) fn send_heartbeats(&mut self) {
         self.note_held_by_live();
         let (commit, compact) = (self.log.commit(), self.held_by_live);
-        // Followers that are down count too. When they return, reading each entry from the disk would block the loop.
+        // Followers that are down count too. When they return, they get their entries faster from the memory.
         let held_by_all = self.held_by_followers(u32::MAX).unwrap_or(commit);
         self.log.evict_through(held_by_all);
         let Some((leader, _)) = self.leader_and_log() else {
@@ -226,20 +240,38 @@ impl Raft {
             }
             return false;
         };
-        if !may_send && !even_empty {
-            return false;
+        let next = prev.index.next();
+        if may_send && next >= log.first_in_memory() {
+            let entries = log.entries(next, limits::APPEND_BYTES_MAX);
+            return self.send_entries(peer, prev, entries);
         }
-        let entries = if may_send {
-            log.entries(prev.index.next(), limits::APPEND_BYTES_MAX)
-        } else {
-            Vec::new()
+        if may_send {
+            self.fetch(peer, next);
+        }
+        if even_empty {
+            self.send_after(peer, prev, Vec::new());
+        }
+        false
+    }
+
+    /// Sends the entries after `prev`, and counts them as in flight. Returns whether another append may follow.
+    pub(super) fn send_entries(&mut self, peer: NodeId, prev: Position, entries: Vec<Entry>) -> bool {
+        let Some((leader, _)) = self.leader_and_log() else {
+            return false;
         };
+        let progress = leader.progress.get_mut(&peer).expect("every peer has a progress");
         let bytes = entries.iter().map(|entry| entry.payload.len() + ENTRY_OVERHEAD).sum();
         let last = entries.last().map_or(prev.index, |entry| entry.index);
-        if may_send {
-            progress.sent(last, bytes);
-        }
+        progress.sent(last, bytes);
         let more = progress.mode() == Mode::Replicate && last > prev.index;
+        self.send_after(peer, prev, entries);
+        more
+    }
+
+    fn send_after(&mut self, peer: NodeId, prev: Position, entries: Vec<Entry>) {
+        let Some((leader, log)) = self.leader_and_log() else {
+            return;
+        };
         let (commit, round) = (log.commit(), leader.reads.round());
         self.send(
             peer,
@@ -250,7 +282,6 @@ impl Raft {
                 round,
             },
         );
-        more
     }
 
     /// Handles an acknowledgement: the follower has all entries up to `matched` durably.

@@ -1,8 +1,8 @@
 //! The log of one replica in memory: the positions of all entries, and the content of the last ones.
 //!
-//! The content of older entries is read through [`EntryReader`] when a slow follower or a restart needs it. The log
-//! does not write to the disk: it returns the [unwritten](Log::take_unwritten) entries, and is notified when they are
-//! [durable](Log::persisted).
+//! After a restart, the entries to apply are read through [`EntryReader`]. Older entries for a follower come through a
+//! [fetch](super::fetch). The log does not write to the disk: it returns the [unwritten](Log::take_unwritten) entries,
+//! and is notified when they are [durable](Log::persisted).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -81,6 +81,16 @@ pub struct Log {
 /// The memory of an entry in addition to its payload.
 pub(super) const ENTRY_OVERHEAD: usize = 64;
 
+/// Tells for one entry after the other whether it still fits into `bytes_max` bytes. The first one always fits.
+pub(super) fn fits(bytes_max: usize) -> impl FnMut(&Entry) -> bool {
+    let mut bytes = 0;
+    move |entry| {
+        let is_first = bytes == 0;
+        bytes += entry.payload.len() + ENTRY_OVERHEAD;
+        is_first || bytes <= bytes_max
+    }
+}
+
 impl Log {
     /// The log as found on the disk. Entries up to `applied` are applied, and `membership` was in force there. Reads
     /// the later entries once, to find later memberships.
@@ -152,6 +162,12 @@ impl Log {
     #[must_use]
     pub const fn last(&self) -> Position {
         self.last
+    }
+
+    /// The content of the entries before this one is only on the disk.
+    #[must_use]
+    pub fn first_in_memory(&self) -> Index {
+        Index(self.last.index.0 + 1 - self.tail.len() as u64)
     }
 
     /// The last durable entry.
@@ -317,13 +333,8 @@ impl Log {
         if first > last {
             return Vec::new();
         }
-        let mut bytes = 0;
-        let mut fits = |entry: &Entry| {
-            let is_first = bytes == 0;
-            bytes += entry.payload.len() + ENTRY_OVERHEAD;
-            is_first || bytes <= bytes_max
-        };
-        let tail_first = self.last.index.0 + 1 - self.tail.len() as u64;
+        let mut fits = fits(bytes_max);
+        let Index(tail_first) = self.first_in_memory();
         if first.0 < tail_first {
             // The reader counts no overhead, so it would read many small entries that do not fit.
             let last_fitting = first.0.saturating_add((bytes_max / ENTRY_OVERHEAD) as u64);

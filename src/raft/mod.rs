@@ -20,6 +20,7 @@
 //!   change may start.
 //! - **Snapshots** (section 7): [`snapshot`]. A follower that needs compacted entries gets an offer of the state
 //!   instead.
+//! - **Old entries**: [`fetch`]. A leader does not wait while they are read from its disk for a follower.
 //! - **Idle replicas**: [`sleep`]. They need no ticks, and share one heartbeat for each pair of nodes.
 //! - **Check-quorum**: a leader steps down if a majority does not reply, or if its own disk hangs while others work.
 //! - **Slow disks and networks**: [`election_timeout`]. The election timeout grows while elections fail or syncs are
@@ -36,6 +37,7 @@
 
 pub mod candidate;
 pub mod election_timeout;
+pub mod fetch;
 pub mod follower;
 mod invariants;
 pub mod leader;
@@ -55,9 +57,11 @@ pub mod snapshot;
 pub mod stop;
 pub mod transfer;
 
+pub use fetch::Fetch;
+pub use leader::ProposeError;
 pub use log::{DurableLog, EntryReader};
 pub use membership::{Change, ChangeError, Member, Membership, Standing, is_membership};
 pub use message::{Body, Entry, HardState, Leadership, Message, NodeHeartbeat, Position, SnapshotEnd, SnapshotRows};
 pub use ready::{Conflict, Persist, ReadState, Ready, Role, RoleChange};
 pub use reconfigure::{FollowerStatus, Missing, ReconfigureError};
-pub use replica::{Config, ProposeError, Raft};
+pub use replica::{Config, Raft};

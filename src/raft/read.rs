@@ -7,8 +7,9 @@
 
 use std::collections::VecDeque;
 
+use crate::raft::leader::ProposeError;
 use crate::raft::ready::ReadState;
-use crate::raft::replica::{ProposeError, Raft};
+use crate::raft::replica::Raft;
 use crate::types::Index;
 
 /// The unconfirmed reads of a leader.

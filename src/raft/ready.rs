@@ -1,5 +1,6 @@
 //! The work that a replica returns after a batch of events: writes, messages, and entries to apply.
 
+use crate::raft::fetch::Fetch;
 use crate::raft::message::{Entry, HardState, Message, Position};
 use crate::types::{Index, NodeId, PersistId, Term};
 
@@ -85,6 +86,8 @@ pub struct Ready {
     pub reads_confirmed: Vec<ReadState>,
     /// Reads that failed, because this replica is no longer the leader.
     pub reads_failed: Vec<u64>,
+    /// Entries to read from the disk. Each result must be passed to [`super::Raft::fetched`], at any later time.
+    pub fetch: Vec<Fetch>,
     /// Followers that need compacted entries. The caller offers them a snapshot ([`super::Raft::offer_snapshot`]).
     pub behind: Vec<NodeId>,
     /// The snapshot that this replica needs: the leader that offers it, and its position.

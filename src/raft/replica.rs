@@ -13,8 +13,9 @@ use rand::rngs::StdRng;
 
 use crate::raft::candidate::Candidate;
 use crate::raft::election_timeout::ElectionTimeout;
+use crate::raft::fetch::Fetches;
 use crate::raft::follower::Follower;
-use crate::raft::leader::Leader;
+use crate::raft::leader::{Leader, ProposeError};
 use crate::raft::log::{DurableLog, EntryReader, Log};
 use crate::raft::membership::Membership;
 use crate::raft::message::{Body, HardState, Message, Position};
@@ -33,20 +34,6 @@ pub struct Config {
     pub election_ticks: u32,
     /// The maximum number of terms that an election skips, at random.
     pub terms_skipped_max: u64,
-}
-
-/// Why a proposal was refused. Definite: nothing was appended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ProposeError {
-    /// This replica is not the leader.
-    #[error("this replica does not lead")]
-    NotLeader,
-    /// The leader is transferring its leadership.
-    #[error("the leadership is being transferred")]
-    HandingOver,
-    /// The limit of uncommitted bytes is reached.
-    #[error("too many bytes are not committed yet")]
-    Overloaded,
 }
 
 /// The state of each role.
@@ -89,6 +76,7 @@ pub struct Raft {
     pub(super) reads_failed: Vec<u64>,
     /// All live replicas had the entries up to here durably. It falls only on a leader.
     pub(super) held_by_live: Index,
+    pub(super) fetches: Fetches,
     pub(super) behind: Vec<NodeId>,
     pub(super) offered: Option<(NodeId, Position)>,
     /// Once set, this replica accepts no more entries.
@@ -141,6 +129,7 @@ impl Raft {
             reads_confirmed: Vec::new(),
             reads_failed: Vec::new(),
             held_by_live: Index(0),
+            fetches: Fetches::default(),
             behind: Vec::new(),
             offered: None,
             conflict: None,
@@ -354,6 +343,7 @@ impl Raft {
             role_change,
             reads_confirmed: std::mem::take(&mut self.reads_confirmed),
             reads_failed: std::mem::take(&mut self.reads_failed),
+            fetch: std::mem::take(&mut self.fetches.new),
             behind: std::mem::take(&mut self.behind),
             offered: self.offered.take(),
             conflict: self.conflict,

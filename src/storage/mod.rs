@@ -118,7 +118,8 @@ pub struct LogWrite {
 ///
 /// - Writes complete in the order in which they were made, also those of different partitions in one call. A node
 ///   takes the completion of the last write of a call as proof that all of them are durable.
-/// - A read sees all completed writes, and may see later ones.
+/// - A read sees all completed writes, and may see later ones. It may block, and may run beside all other calls. So it
+///   may ask for entries that were just compacted or replaced. It then returns an error, and the store continues.
 /// - A write that cannot follow the earlier ones is a bug of the caller. The store refuses it with an error or a panic.
 pub trait LogStore: Send + Sync {
     /// The durable state of a partition at the time when the store was opened.

@@ -17,7 +17,7 @@ use kapu::types::{LogTime, NodeId, PartitionId};
 
 pub const P: PartitionId = PartitionId(0);
 /// A test that waits longer than this has failed.
-const DEADLINE: Duration = Duration::from_secs(60);
+pub const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A command that creates a row that is too large to be sent to a follower.
 pub const TOO_LARGE: &[u8] = b"too large";

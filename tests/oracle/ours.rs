@@ -73,6 +73,10 @@ impl Ours {
         out.extend(ready.send.into_iter().map(letter));
         self.under_way.extend(ready.persist);
         self.durable.applied += ready.apply.len();
+        for fetch in ready.fetch {
+            let entries = self.shelf.read(fetch.first, fetch.last, usize::MAX);
+            self.raft.fetched::<()>(fetch, Ok(entries)).expect("there is no error");
+        }
     }
 
     fn complete(&mut self) -> Option<PersistId> {

@@ -111,6 +111,10 @@ impl One {
             }
             said.extend(ready.send);
             self.applied.extend(ready.apply);
+            for fetch in ready.fetch {
+                let entries = self.raft.log().entries(fetch.first, usize::MAX);
+                self.raft.fetched::<()>(fetch, Ok(entries)).unwrap();
+            }
             if let Some(persist) = ready.persist {
                 self.hard_state = persist.hard_state.unwrap_or(self.hard_state);
                 self.raft.persisted(persist.id);

@@ -578,7 +578,11 @@ impl Bench {
             drop(durable);
             self.core.handle(Event::StateSaved(mark));
         }
-        let more = !effects.snapshots.is_empty() || effects.install.is_some();
+        let more = !effects.fetch.is_empty() || !effects.snapshots.is_empty() || effects.install.is_some();
+        for fetch in effects.fetch {
+            let entries = self.disk.read(fetch.first, fetch.last, usize::MAX);
+            self.core.handle(Event::Fetched(Box::new((fetch, Ok(entries)))));
+        }
         effects.snapshots.into_iter().for_each(|step| self.carry_snapshot(step));
         if let Some(mark) = effects.install {
             self.install(mark);

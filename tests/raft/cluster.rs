@@ -116,7 +116,8 @@ impl Cluster {
         self.checks.replica(id, before, &self.replicas);
     }
 
-    /// Processes the output of a replica until there is none. Writes complete at once, unless the disk is held.
+    /// Processes the output of a replica until there is none. Writes and fetches complete at once, unless the disk
+    /// holds them.
     pub fn flush(&mut self, id: NodeId) {
         for _ in 0..READY_ROUNDS_MAX {
             let Some(ready) = self.event(id, Raft::ready) else {
@@ -128,6 +129,9 @@ impl Cluster {
             self.carry_out(id, ready);
             if !self.replicas[&id].disk.held {
                 self.complete_writes(id, usize::MAX);
+            }
+            if !self.replicas[&id].disk.holds_fetches {
+                self.complete_fetches(id, false);
             }
         }
         panic!("node {id} never comes to rest");
@@ -144,6 +148,14 @@ impl Cluster {
         if let Some(persist) = ready.persist {
             self.trace.note(|| format!("{id} writes {}", trace::persist(&persist)));
             self.replica_mut(id).disk.write(persist);
+        }
+        for fetch in ready.fetch {
+            self.trace
+                .note(|| format!("{id} fetches {}..{} for {}", fetch.first, fetch.last, fetch.to));
+            let disk = &mut self.replica_mut(id).disk;
+            let is_second = disk.fetches.iter().any(|(other, _)| other.to == fetch.to);
+            assert!(!is_second, "a follower has one fetch at a time");
+            disk.fetches.push_back((fetch, disk.read(fetch)));
         }
         for entry in ready.apply {
             self.apply(id, entry);
@@ -223,6 +235,22 @@ impl Cluster {
             self.trace.note(|| format!("{id} durable #{write}"));
             self.replaced(&replaced);
             self.event(id, |raft| raft.persisted(write));
+        }
+    }
+
+    /// Completes the pending fetches, with what the disk had when they began, or with what it has now.
+    pub fn complete_fetches(&mut self, id: NodeId, reads_now: bool) {
+        while let Some((fetch, early)) = self.replica_mut(id).disk.fetches.pop_front() {
+            let read = match reads_now {
+                true => self.replica(id).disk.read(fetch),
+                false => early,
+            };
+            self.trace.note(|| format!("{id} has fetched for {}", fetch.to));
+            self.counts.fetches += 1;
+            self.counts.fetches_failed += usize::from(read.is_err());
+            self.counts.fetches_of_old_terms += usize::from(self.raft(id).is_some_and(|raft| raft.term() > fetch.term));
+            let result = self.event(id, |raft| raft.fetched(fetch, read));
+            assert_eq!(result, Some(Ok(())), "a disk that works stops no node");
         }
     }
 

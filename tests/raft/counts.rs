@@ -12,6 +12,9 @@ pub struct Counts {
     pub restarts: usize,
     pub handovers: usize,
     pub compactions: usize,
+    pub fetches: usize,
+    pub fetches_failed: usize,
+    pub fetches_of_old_terms: usize,
     pub changes: usize,
     pub changes_refused: usize,
     pub members_added: usize,
@@ -26,7 +29,7 @@ pub struct Counts {
 
 impl Counts {
     /// Every count with its name.
-    pub fn by_name(&self) -> [(&'static str, usize); 19] {
+    pub fn by_name(&self) -> [(&'static str, usize); 22] {
         [
             ("elections", self.elections),
             ("commits", self.commits),
@@ -39,6 +42,9 @@ impl Counts {
             ("restarts", self.restarts),
             ("handovers", self.handovers),
             ("compactions", self.compactions),
+            ("fetches", self.fetches),
+            ("fetches of entries that were gone", self.fetches_failed),
+            ("fetches that ended in a later term", self.fetches_of_old_terms),
             ("memberships committed", self.changes),
             ("changes of members refused", self.changes_refused),
             ("members added", self.members_added),

@@ -10,7 +10,8 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use kapu::raft::{DurableLog, Entry, EntryReader, HardState, Membership, Persist, Position};
+use kapu::limits;
+use kapu::raft::{DurableLog, Entry, EntryReader, Fetch, HardState, Membership, Persist, Position};
 use kapu::types::{Index, PersistId, Term};
 
 /// The durable entries, shared with the replica, which reads them.
@@ -31,6 +32,9 @@ pub struct Saved {
     pub membership: Membership,
 }
 
+/// The result of a fetch.
+pub type Fetched = Result<Vec<Entry>, &'static str>;
+
 /// The disk of one replica.
 #[derive(Default)]
 pub struct Disk {
@@ -38,6 +42,10 @@ pub struct Disk {
     pub saved: Saved,
     /// Whether writes stay pending until they are completed explicitly.
     pub held: bool,
+    /// Whether fetches stay pending until they are completed explicitly.
+    pub holds_fetches: bool,
+    /// The pending fetches, each with what the disk had when it began.
+    pub fetches: VecDeque<(Fetch, Fetched)>,
     shelf: Shelf,
     under_way: VecDeque<Persist>,
 }
@@ -64,6 +72,15 @@ impl Disk {
 
     pub fn write(&mut self, persist: Persist) {
         self.under_way.push_back(persist);
+    }
+
+    /// Reads the entries of a fetch from the log as it is now.
+    pub fn read(&self, fetch: Fetch) -> Fetched {
+        let has = |index| self.shelf.lock().get(index).is_some();
+        if !has(fetch.first) || !has(fetch.last) {
+            return Err("the log does not have these entries");
+        }
+        Ok(self.shelf.read(fetch.first, fetch.last, limits::APPEND_BYTES_MAX))
     }
 
     pub fn writes_under_way(&self) -> usize {
@@ -116,6 +133,7 @@ impl Disk {
         let lost = self.under_way.len();
         self.under_way.clear();
         self.held = false;
+        self.fetches.clear();
         lost
     }
 

@@ -19,7 +19,9 @@ impl Schedule {
         for id in self.cluster.ids() {
             self.cluster.restart(id);
             self.cluster.replica_mut(id).disk.held = false;
+            self.cluster.replica_mut(id).disk.holds_fetches = false;
             self.cluster.complete_writes(id, usize::MAX);
+            self.complete_fetches(id);
             self.cluster.flush(id);
         }
     }

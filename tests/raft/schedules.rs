@@ -68,6 +68,9 @@ impl Schedule {
     }
 
     pub fn run(&mut self) {
+        for id in self.cluster.ids() {
+            self.cluster.replica_mut(id).disk.holds_fetches = self.rng.random_bool(0.5);
+        }
         for _ in 0..self.rng.random_range(50..EVENTS_MAX) {
             self.event();
         }
@@ -121,6 +124,7 @@ impl Schedule {
             948..963 => self.hold_or_release(id),
             963..970 => self.transfer(),
             970..980 => self.compact(id),
+            980..985 => self.complete_fetches(id),
             _ => self.tick_all(),
         }
         if self.rng.random_bool(0.8) {
@@ -178,6 +182,11 @@ impl Schedule {
     fn complete_writes(&mut self, id: NodeId) {
         let count = self.rng.random_range(1..4);
         self.cluster.complete_writes(id, count);
+    }
+
+    pub fn complete_fetches(&mut self, id: NodeId) {
+        let reads_now = self.rng.random_bool(0.5);
+        self.cluster.complete_fetches(id, reads_now);
     }
 
     pub fn any_leader(&mut self) -> Option<NodeId> {

@@ -15,7 +15,7 @@ use crate::partition::failure::Failure;
 use crate::partition::log_clock::{Now, Passed};
 use crate::partition::observer::Applied;
 use crate::partition::snapshots::{self, Step};
-use crate::raft::{Message, Persist, Position, Ready};
+use crate::raft::{Fetch, Message, Persist, Position, Ready};
 use crate::storage::StateMark;
 use crate::types::{Index, LogTime};
 
@@ -32,6 +32,8 @@ pub struct Effects {
     pub late_writes: Vec<Persist>,
     /// Messages to peers.
     pub send: Vec<Message>,
+    /// Entries to read from the disk for followers.
+    pub fetch: Vec<Fetch>,
     /// Rows to save.
     pub save: Option<(StateMark, Vec<Row>)>,
     /// The log entries up to here may be removed.
@@ -88,7 +90,10 @@ impl Core {
 
     /// Applies the committed entries, and returns all other effects of the events since the last flush.
     pub fn end_flush(&mut self, Flush { now }: Flush) -> Effects {
-        let mut effects = Effects::default();
+        let mut effects = Effects {
+            failure: self.failure.take().map(|failure| *failure),
+            ..Effects::default()
+        };
         self.drain_raft(now, &mut effects);
         if self.bring_time_forward(now) {
             self.drain_raft(now, &mut effects);
@@ -144,6 +149,7 @@ impl Core {
             role_change,
             reads_confirmed,
             reads_failed,
+            mut fetch,
             behind,
             offered,
             conflict,
@@ -159,6 +165,7 @@ impl Core {
             true => effects.send = send,
             false => effects.send.append(&mut send),
         }
+        effects.fetch.append(&mut fetch);
         self.snapshots.offer(behind, &mut self.raft);
         if let Some((from, at)) = offered {
             self.snapshots.offered(from, at);

@@ -353,6 +353,10 @@ impl Group {
                 shelf.write(&write.entries);
                 raft.persisted(write.id);
             }
+            for fetch in ready.fetch {
+                let entries = shelf.read(fetch.first, fetch.last, limits::APPEND_BYTES_MAX);
+                raft.fetched::<()>(fetch, Ok(entries)).unwrap();
+            }
             Some(ready.send)
         };
         while let Some(messages) = self.replicas.iter_mut().find_map(work) {
@@ -378,7 +382,7 @@ fn entries_that_all_replicas_have_leave_the_memory() {
     assert_eq!(group.in_memory(), [0, 1, 1]);
 }
 
-/// Symptom: after a change of leader, a node that returned stalled the new leader for seconds, and caused elections.
+/// Symptom: after a change of leader, a node that returned needed seconds to catch up.
 /// Cause: only the old leader had kept the entries for it, and the new one read each of them from a slow disk.
 #[test]
 fn all_replicas_keep_entries_in_memory_for_a_follower_that_is_down() {

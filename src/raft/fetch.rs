@@ -1,0 +1,79 @@
+//! Old entries that a follower needs, and that the leader has only on its disk.
+//!
+//! A read may take long, and the leader must send heartbeats meanwhile. So it returns a [`Fetch`], and its caller passes
+//! the entries to [`Raft::fetched`] later. A log may change in that time. But a leader only appends and compacts, so the
+//! entries are still right if it leads in the same term.
+
+use std::collections::BTreeSet;
+
+use crate::limits;
+use crate::raft::log::fits;
+use crate::raft::message::Entry;
+use crate::raft::replica::{Raft, RoleState};
+use crate::types::{Index, NodeId, Term};
+
+/// A request to read durable entries for a follower.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fetch {
+    /// The follower.
+    pub to: NodeId,
+    /// The term of the leader that asks.
+    pub term: Term,
+    /// The first entry.
+    pub first: Index,
+    /// The last entry. The caller may stop earlier, at [`limits::APPEND_BYTES_MAX`].
+    pub last: Index,
+}
+
+/// The fetches of a replica: at most one for each follower, also across terms.
+#[derive(Default)]
+pub(super) struct Fetches {
+    /// The followers with a fetch that has no result yet.
+    waiting: BTreeSet<NodeId>,
+    /// The fetches that the caller has not got yet.
+    pub(super) new: Vec<Fetch>,
+}
+
+impl Raft {
+    /// Asks for the entries from `first` on, unless the follower already waits for a fetch.
+    pub(super) fn fetch(&mut self, to: NodeId, first: Index) {
+        if self.fetches.waiting.insert(to) {
+            let behind_limit = Index(first.0 + limits::FETCH_ENTRIES_MAX);
+            let (term, last) = (self.term(), self.log.first_in_memory().min(behind_limit).prev());
+            self.fetches.new.push(Fetch { to, term, first, last });
+        }
+    }
+
+    /// Handles the result of a fetch: sends the entries if the follower still needs them.
+    ///
+    /// # Errors
+    /// The error of `read`, unless a change of the log may have caused it.
+    ///
+    /// # Panics
+    /// If the entries are not those of the log.
+    pub fn fetched<E>(&mut self, fetch: Fetch, read: Result<Vec<Entry>, E>) -> Result<(), E> {
+        let Fetch { to, term, first, .. } = fetch;
+        self.fetches.waiting.remove(&to);
+        let is_same_term = term == self.term();
+        let (RoleState::Leader(leader), Some(prev), true) = (&self.role, self.log.position(first.prev()), is_same_term)
+        else {
+            return Ok(());
+        };
+        let mut entries = read?;
+        let is_right =
+            |(index, entry): (u64, &Entry)| entry.index.0 == index && self.log.term_at(entry.index) == Some(entry.term);
+        assert!(
+            !entries.is_empty() && (first.0..).zip(&entries).all(is_right),
+            "the log store has not returned the entries from {first} on"
+        );
+        let (progress, last) = (leader.progress.get(&to), self.log.last().index);
+        if progress.is_some_and(|progress| progress.next() == first && progress.may_send(last)) {
+            let mut fits = fits(limits::APPEND_BYTES_MAX);
+            entries.truncate(entries.iter().take_while(|entry| fits(entry)).count());
+            let before = self.state_before();
+            self.send_entries(to, prev, entries);
+            self.check(&before);
+        }
+        Ok(())
+    }
+}
