@@ -22,6 +22,8 @@ pub struct Known<'e> {
     pub return_ns: u64,
     /// The token in the outcome; zero if it has none.
     pub token: u64,
+    /// For `InvalidOwner`: the token of the last grant that its owner had received before the call, if there was one.
+    pub own_token: Option<u64>,
     /// The earliest end of the lease in the outcome.
     pub ends_ns: u64,
 }
@@ -59,10 +61,9 @@ impl<'e> History<'e> {
         operations.sort_by_key(|operation| operation.call_ns);
         let mut history = Self::default();
         let mut numbers = BTreeMap::new();
-        for &operation in &operations {
+        for operation in operations {
             let owner = match operation.outcome {
                 Seen::Refused => continue,
-                Seen::InvalidOwner if may_name_earlier_hold(operation, &operations) => continue,
                 Seen::Got => operation.holder.as_deref().unwrap_or_default(),
                 _ => operation.owner.as_str(),
             };
@@ -96,7 +97,12 @@ impl<'e> History<'e> {
     fn add_known(&mut self, time: LeaseTime, operation: &'e Operation, owner: OwnerId, return_ns: u64) {
         let last_used_ns = &mut self.last_used_ns[index(owner)];
         *last_used_ns = return_ns.max(*last_used_ns);
+        let is_own_grant = |known: &&Known<'_>| {
+            known.owner == owner && known.operation.outcome == Seen::Locked && known.return_ns <= operation.call_ns
+        };
+        let grant = (operation.outcome == Seen::InvalidOwner).then(|| self.known.iter().rfind(is_own_grant));
         self.known.push(Known {
+            own_token: grant.flatten().map(|grant| grant.token),
             operation,
             owner,
             return_ns,
@@ -122,42 +128,6 @@ impl<'e> History<'e> {
     }
 }
 
-/// Whether the owner of a refused command had a hold before it, and was seen with a later one. A delayed attempt can
-/// create such a hold, and a command with the token of the first one is then refused. The model knows only owners.
-fn may_name_earlier_hold(refused: &Operation, all: &[&Operation]) -> bool {
-    let earlier = &all[..all.partition_point(|other| other.call_ns < refused.call_ns)];
-    let grant = earlier
-        .iter()
-        .rfind(|other| other.outcome == Seen::Locked && other.owner == refused.owner);
-    grant.is_some_and(|grant| {
-        all.iter()
-            .any(|other| other.token > grant.token && other.holder.as_ref() == Some(&refused.owner))
-    })
-}
-
 fn index(owner: OwnerId) -> usize {
     usize::try_from(owner).expect("a number of 32 bits")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::checkers::samples::operation;
-
-    #[test]
-    fn a_refusal_is_left_out_only_if_its_owner_had_two_holds() {
-        let grant = Operation {
-            token: Some(1),
-            ..operation(Op::TryLock, "a", (1, 2), Seen::Locked)
-        };
-        let refused = operation(Op::Unlock, "a", (3, 4), Seen::InvalidOwner);
-        for (holder, token, expected) in [("a", 2, true), ("a", 1, false), ("b", 2, false)] {
-            let seen = Operation {
-                token: Some(token),
-                holder: Some(holder.to_owned()),
-                ..operation(Op::Get, "", (5, 6), Seen::Got)
-            };
-            assert_eq!(may_name_earlier_hold(&refused, &[&grant, &refused, &seen]), expected);
-        }
-    }
 }

@@ -56,8 +56,11 @@ impl Lock {
             (Op::TryLock | Op::Lock, Seen::Busy) if own.is_none() && known.token != 0 => {
                 self.with_token(self.holder?, known, self.holder?.ends_ns)
             }
-            (Op::TryLock | Op::Lock, Seen::Busy) | (Op::Extend | Op::Finish | Op::Unlock, Seen::InvalidOwner) => {
-                (self.holder.is_some() && own.is_none()).then_some(self)
+            (Op::TryLock | Op::Lock, Seen::Busy) => (self.holder.is_some() && own.is_none()).then_some(self),
+            (Op::Extend | Op::Finish | Op::Unlock, Seen::InvalidOwner) => {
+                // A delayed attempt can give the owner a second hold. The token of the first one does not fit it.
+                let is_second = |own: Holder| known.own_token.is_some_and(|token| token != own.token);
+                (self.holder.is_some() && own.is_none_or(is_second)).then_some(self)
             }
             (Op::Extend | Op::Finish | Op::Unlock | Op::Get, Seen::LockDoesNotExist) => {
                 self.holder.is_none().then_some(self)

@@ -80,6 +80,16 @@ fn only_the_holder_can_release() {
     ));
 }
 
+/// Symptom: the checker reported a violation, although the node was right.
+/// Cause: it accepted such a refusal only if another answer had shown the second hold.
+#[test]
+fn an_owner_is_refused_if_a_delayed_attempt_gave_it_a_second_hold() {
+    let refused = || operation(Op::Unlock, "a", (6, 7), Seen::InvalidOwner);
+    let held = || vec![unknown(Op::TryLock, "a", 0), locked("a", (2, 3), 1)];
+    assert!(after([held(), vec![unlocked("a", (4, 5))]].concat(), refused()));
+    assert!(!after(held(), refused()), "the first hold has not ended");
+}
+
 #[test]
 fn a_holder_that_repeats_its_request_keeps_its_token() {
     let held = || vec![locked("a", (0, 1), 1)];
