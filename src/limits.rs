@@ -141,8 +141,8 @@ pub const APPEND_BYTES_MAX: usize = 520 * 1024;
 pub const APPENDS_IN_FLIGHT_MAX: usize = 128;
 /// The maximum size of the entries in flight to one follower, including their overhead.
 pub const APPEND_BYTES_IN_FLIGHT_MAX: usize = 8 * 1024 * 1024;
-/// The maximum number of entries that a leader reads from its disk for a follower at a time. Each may need a read of its
-/// own, and other partitions and a stop of the node wait for them.
+/// The maximum number of entries that a leader reads from its disk for a follower at a time. Each entry may need one
+/// read of the disk, so this limits how long other fetches and a stop of the node wait.
 pub const FETCH_ENTRIES_MAX: u64 = 256;
 /// The maximum size of uncommitted entries at a leader, in bytes. Above it, proposals are refused as overloaded.
 pub const UNCOMMITTED_BYTES_MAX: usize = 16 * 1024 * 1024;

@@ -29,13 +29,12 @@ use crate::hlc::Hlc;
 use crate::limits;
 use crate::machine::{Outbox, StateMachine};
 use crate::partition::event::{Event, Reply};
-use crate::partition::failure::Failure;
 use crate::partition::log_clock::{LogClock, Passed};
 use crate::partition::pending::{Asked, Pending, Question};
 use crate::partition::room::{Share, StateBytes};
 use crate::partition::snapshots::Snapshots;
 use crate::partition::watches::Watches;
-use crate::raft::{Body, Entry, Fetch, FollowerStatus, Message, Position, Raft, Role};
+use crate::raft::{Body, FollowerStatus, Message, Position, Raft, Role};
 use crate::status::PartitionStatus;
 use crate::storage::{StateMark, StorageError};
 use crate::types::{Index, LogTime, NodeId, PartitionId};
@@ -95,8 +94,8 @@ pub struct Core {
     /// As of the last tick.
     followers: Arc<[FollowerStatus]>,
     hand_over: Option<Box<dyn FnOnce() + Send>>,
-    /// A failure since the last flush.
-    failure: Option<Box<Failure>>,
+    /// The next flush reports it, and the node ends.
+    fetch_error: Option<Box<StorageError>>,
     has_observer: bool,
     has_subscribers: bool,
 }
@@ -141,7 +140,7 @@ impl Core {
             published_members: None,
             followers: Arc::new([]),
             hand_over: None,
-            failure: None,
+            fetch_error: None,
             has_observer: false,
             has_subscribers: false,
         }
@@ -235,7 +234,11 @@ impl Core {
             Event::NodeHeartbeat(from, said) => self.raft.handle_node_heartbeat(from, said.commit, said.compact),
             Event::Message(message) => self.step(message),
             Event::Persisted(id) => self.raft.persisted(id),
-            Event::Fetched(result) => self.fetched(*result),
+            Event::Fetched { fetch, read } => {
+                if let Err(error) = self.raft.fetched(fetch, read) {
+                    self.fetch_error = Some(error);
+                }
+            }
             Event::StateSaved(mark) => self.state_saved(mark),
             Event::Propose { command, reply } => self.commands.push_back((command, reply)),
             Event::Query { query, reply } => self.questions.push((Question::Query(query), reply)),
@@ -252,12 +255,6 @@ impl Core {
             Event::Checkpoint(reply) => self.begin_checkpoint(reply),
             Event::BeginStop(done) => self.begin_hand_over(done),
             Event::Stop | Event::Wake { checks_peers: false } => {}
-        }
-    }
-
-    fn fetched(&mut self, (fetch, read): (Fetch, Result<Vec<Entry>, StorageError>)) {
-        if let Err(error) = self.raft.fetched(fetch, read) {
-            self.failure = Some(Box::new(Failure::Storage(error)));
         }
     }
 

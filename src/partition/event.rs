@@ -33,8 +33,13 @@ pub enum Event {
     Message(Message),
     /// This write to the log and all earlier ones are durable.
     Persisted(PersistId),
-    /// Old entries for a follower were read from the disk, or could not be read.
-    Fetched(Box<(Fetch, Result<Vec<Entry>, StorageError>)>),
+    /// A read of old entries for a follower has ended.
+    Fetched {
+        /// The request.
+        fetch: Fetch,
+        /// Its result.
+        read: Result<Vec<Entry>, Box<StorageError>>,
+    },
     /// The rows of the state are durable up to this mark.
     StateSaved(StateMark),
     /// A caller proposes a command.

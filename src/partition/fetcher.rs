@@ -21,7 +21,7 @@ use crate::types::PartitionId;
 pub struct Fetcher(mpsc::UnboundedSender<(PartitionId, Fetch, Mailbox)>);
 
 impl Fetcher {
-    /// Starts the thread. It does not keep `log` open, so a node that stops waits for at most one read.
+    /// Starts the thread. It holds `log` only during a read, so the fetches in the queue do not delay a stop.
     #[must_use]
     pub fn start(env: &Env, log: &Arc<dyn LogStore>, on_failure: OnFailure) -> Self {
         let (queue, mut fetches) = mpsc::unbounded_channel::<(PartitionId, Fetch, Mailbox)>();
@@ -32,7 +32,8 @@ impl Fetcher {
                 let Some(log) = log.upgrade() else { return };
                 let _watch = PanicWatch(partition, Arc::clone(&on_failure));
                 let read = log.read(partition, fetch.first, fetch.last, limits::APPEND_BYTES_MAX);
-                mailbox.push(Event::Fetched(Box::new((fetch, read))));
+                let read = read.map_err(Box::new);
+                mailbox.push(Event::Fetched { fetch, read });
             }
         };
         env.spawn.spawn_blocking("kapu-fetcher", Box::pin(run));

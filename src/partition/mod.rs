@@ -9,8 +9,9 @@
 //! as one entry. Raft persists the entry and sends it to the followers. When the entry is committed and durable on this
 //! node, [`Core::end_flush`] applies it, and each caller gets the outcome of its command.
 //!
-//! # Snapshots
-//! A follower that needs compacted log entries receives the saved rows instead: [`snapshots`].
+//! # Followers that are behind
+//! The [`Fetcher`] reads the entries that the leader has only on its disk. A follower that needs compacted log entries
+//! receives the saved rows instead: [`snapshots`].
 //!
 //! # Not included
 //! The mapping of requests to partitions (see `node/mailboxes.rs`), and the reaction to storage errors (the node

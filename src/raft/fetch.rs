@@ -1,8 +1,8 @@
 //! Old entries that a follower needs, and that the leader has only on its disk.
 //!
 //! A read may take long, and the leader must send heartbeats meanwhile. So it returns a [`Fetch`], and its caller passes
-//! the entries to [`Raft::fetched`] later. A log may change in that time. But a leader only appends and compacts, so the
-//! entries are still right if it leads in the same term.
+//! the entries to [`Raft::fetched`] later. A leader never replaces its own entries. So the result is valid if it still
+//! leads in the same term, and the entries are not compacted.
 
 use std::collections::BTreeSet;
 
@@ -31,20 +31,21 @@ pub(super) struct Fetches {
     /// The followers with a fetch that has no result yet.
     waiting: BTreeSet<NodeId>,
     /// The fetches that the caller has not got yet.
-    pub(super) new: Vec<Fetch>,
+    pub(super) unreported: Vec<Fetch>,
 }
 
 impl Raft {
     /// Asks for the entries from `first` on, unless the follower already waits for a fetch.
     pub(super) fn fetch(&mut self, to: NodeId, first: Index) {
         if self.fetches.waiting.insert(to) {
-            let behind_limit = Index(first.0 + limits::FETCH_ENTRIES_MAX);
-            let (term, last) = (self.term(), self.log.first_in_memory().min(behind_limit).prev());
-            self.fetches.new.push(Fetch { to, term, first, last });
+            let end = Index(first.0 + limits::FETCH_ENTRIES_MAX);
+            let (term, last) = (self.term(), self.log.first_in_memory().min(end).prev());
+            self.fetches.unreported.push(Fetch { to, term, first, last });
         }
     }
 
-    /// Handles the result of a fetch: sends the entries if the follower still needs them.
+    /// Handles the result of a fetch: sends the entries if the follower still needs them. If it needs others by now,
+    /// the next [`Raft::ready`] asks for those.
     ///
     /// # Errors
     /// The error of `read`, unless a change of the log may have caused it.
@@ -54,9 +55,13 @@ impl Raft {
     pub fn fetched<E>(&mut self, fetch: Fetch, read: Result<Vec<Entry>, E>) -> Result<(), E> {
         let Fetch { to, term, first, .. } = fetch;
         self.fetches.waiting.remove(&to);
-        let is_same_term = term == self.term();
-        let (RoleState::Leader(leader), Some(prev), true) = (&self.role, self.log.position(first.prev()), is_same_term)
-        else {
+        let leader = match &self.role {
+            RoleState::Leader(leader) if term == self.term() => leader,
+            // Another leader may have replaced the entries.
+            _ => return Ok(()),
+        };
+        let Some(prev) = self.log.position(first.prev()) else {
+            // The entries were compacted meanwhile.
             return Ok(());
         };
         let mut entries = read?;
@@ -71,7 +76,7 @@ impl Raft {
             let mut fits = fits(limits::APPEND_BYTES_MAX);
             entries.truncate(entries.iter().take_while(|entry| fits(entry)).count());
             let before = self.state_before();
-            self.send_entries(to, prev, entries);
+            self.send_and_track(to, prev, entries);
             self.check(&before);
         }
         Ok(())

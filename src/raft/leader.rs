@@ -213,18 +213,18 @@ impl Raft {
         while let Some(peer) = self.follower_after(previous) {
             previous = Bound::Excluded(peer);
             let mut sent = false;
-            while self.send_append(peer, false) {
+            while self.replicate_to(peer, false) {
                 sent = true;
             }
             if confirm_reads && !sent {
-                self.send_append(peer, true);
+                self.replicate_to(peer, true);
             }
         }
     }
 
-    /// Sends one append, even without entries if `even_empty` is true. Returns whether an append was sent and another
-    /// one may follow.
-    fn send_append(&mut self, peer: NodeId, even_empty: bool) -> bool {
+    /// Sends the next entries, or begins to fetch them. With `even_empty`, it also sends an append without entries.
+    /// Returns whether an append was sent and another one may follow.
+    fn replicate_to(&mut self, peer: NodeId, even_empty: bool) -> bool {
         let Some((leader, log)) = self.leader_and_log() else {
             return false;
         };
@@ -243,19 +243,19 @@ impl Raft {
         let next = prev.index.next();
         if may_send && next >= log.first_in_memory() {
             let entries = log.entries(next, limits::APPEND_BYTES_MAX);
-            return self.send_entries(peer, prev, entries);
+            return self.send_and_track(peer, prev, entries);
         }
         if may_send {
             self.fetch(peer, next);
         }
         if even_empty {
-            self.send_after(peer, prev, Vec::new());
+            self.send_append(peer, prev, Vec::new());
         }
         false
     }
 
     /// Sends the entries after `prev`, and counts them as in flight. Returns whether another append may follow.
-    pub(super) fn send_entries(&mut self, peer: NodeId, prev: Position, entries: Vec<Entry>) -> bool {
+    pub(super) fn send_and_track(&mut self, peer: NodeId, prev: Position, entries: Vec<Entry>) -> bool {
         let Some((leader, _)) = self.leader_and_log() else {
             return false;
         };
@@ -264,11 +264,11 @@ impl Raft {
         let last = entries.last().map_or(prev.index, |entry| entry.index);
         progress.sent(last, bytes);
         let more = progress.mode() == Mode::Replicate && last > prev.index;
-        self.send_after(peer, prev, entries);
+        self.send_append(peer, prev, entries);
         more
     }
 
-    fn send_after(&mut self, peer: NodeId, prev: Position, entries: Vec<Entry>) {
+    fn send_append(&mut self, peer: NodeId, prev: Position, entries: Vec<Entry>) {
         let Some((leader, log)) = self.leader_and_log() else {
             return;
         };
@@ -316,7 +316,7 @@ impl Raft {
             return;
         };
         if progress.answered_heartbeat() {
-            self.send_append(from, true);
+            self.replicate_to(from, true);
         }
     }
 

@@ -81,7 +81,7 @@ pub struct Log {
 /// The memory of an entry in addition to its payload.
 pub(super) const ENTRY_OVERHEAD: usize = 64;
 
-/// Tells for one entry after the other whether it still fits into `bytes_max` bytes. The first one always fits.
+/// A predicate for `take_while`: accepts entries up to a total of `bytes_max` bytes, and always the first one.
 pub(super) fn fits(bytes_max: usize) -> impl FnMut(&Entry) -> bool {
     let mut bytes = 0;
     move |entry| {
@@ -318,7 +318,8 @@ impl Log {
     }
 
     /// The entries from `first` on, limited to `bytes_max` bytes but with at least one entry. The size of an entry
-    /// includes its overhead, so that thousands of small entries still fit into a frame.
+    /// includes its overhead, so that thousands of small entries still fit into a frame. Before
+    /// [`Log::first_in_memory`], this waits for the disk.
     #[must_use]
     pub fn entries(&self, first: Index, bytes_max: usize) -> Vec<Entry> {
         assert!(

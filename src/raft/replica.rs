@@ -343,7 +343,7 @@ impl Raft {
             role_change,
             reads_confirmed: std::mem::take(&mut self.reads_confirmed),
             reads_failed: std::mem::take(&mut self.reads_failed),
-            fetch: std::mem::take(&mut self.fetches.new),
+            fetch: std::mem::take(&mut self.fetches.unreported),
             behind: std::mem::take(&mut self.behind),
             offered: self.offered.take(),
             conflict: self.conflict,

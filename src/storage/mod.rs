@@ -118,8 +118,7 @@ pub struct LogWrite {
 ///
 /// - Writes complete in the order in which they were made, also those of different partitions in one call. A node
 ///   takes the completion of the last write of a call as proof that all of them are durable.
-/// - A read sees all completed writes, and may see later ones. It may block, and may run beside all other calls. So it
-///   may ask for entries that were just compacted or replaced. It then returns an error, and the store continues.
+/// - A read sees all completed writes, and may see later ones.
 /// - A write that cannot follow the earlier ones is a bug of the caller. The store refuses it with an error or a panic.
 pub trait LogStore: Send + Sync {
     /// The durable state of a partition at the time when the store was opened.
@@ -130,10 +129,11 @@ pub trait LogStore: Send + Sync {
     /// Makes each of these writes: the term and the vote, then a reset, then entries, atomically. Never blocks.
     fn write(&self, writes: Vec<LogWrite>);
     /// The entries from `first` to `last`, both included, limited to `bytes_max` bytes of payload but with at least one
-    /// entry.
+    /// entry. It may block, and may run at the same time as any other call.
     ///
     /// # Errors
-    /// If they cannot be read, or if one of them was compacted or never written.
+    /// If they cannot be read, or if one of them is not in the log. The second case must not stop the store: a
+    /// compaction may have overtaken the read.
     fn read(
         &self,
         partition: PartitionId,

@@ -113,7 +113,7 @@ impl One {
             self.applied.extend(ready.apply);
             for fetch in ready.fetch {
                 let entries = self.raft.log().entries(fetch.first, usize::MAX);
-                self.raft.fetched::<()>(fetch, Ok(entries)).unwrap();
+                self.raft.fetched::<()>(fetch, Ok(entries)).expect("there is no error");
             }
             if let Some(persist) = ready.persist {
                 self.hard_state = persist.hard_state.unwrap_or(self.hard_state);

@@ -580,8 +580,8 @@ impl Bench {
         }
         let more = !effects.fetch.is_empty() || !effects.snapshots.is_empty() || effects.install.is_some();
         for fetch in effects.fetch {
-            let entries = self.disk.read(fetch.first, fetch.last, usize::MAX);
-            self.core.handle(Event::Fetched(Box::new((fetch, Ok(entries)))));
+            let read = Ok(self.disk.read(fetch.first, fetch.last, usize::MAX));
+            self.core.handle(Event::Fetched { fetch, read });
         }
         effects.snapshots.into_iter().for_each(|step| self.carry_snapshot(step));
         if let Some(mark) = effects.install {

@@ -16,7 +16,7 @@ use kapu::types::{Index, NodeId};
 
 use crate::checks::{Before, Checks};
 use crate::counts::Counts;
-use crate::disk::{Disk, Saved};
+use crate::disk::{Disk, ReadAt, Saved};
 use crate::network::Network;
 use crate::reads::Reads;
 use crate::replica::{Replica, Shape};
@@ -131,7 +131,7 @@ impl Cluster {
                 self.complete_writes(id, usize::MAX);
             }
             if !self.replicas[&id].disk.holds_fetches {
-                self.complete_fetches(id, false);
+                self.complete_fetches(id, ReadAt::Start);
             }
         }
         panic!("node {id} never comes to rest");
@@ -238,12 +238,12 @@ impl Cluster {
         }
     }
 
-    /// Completes the pending fetches, with what the disk had when they began, or with what it has now.
-    pub fn complete_fetches(&mut self, id: NodeId, reads_now: bool) {
+    /// Completes the pending fetches.
+    pub fn complete_fetches(&mut self, id: NodeId, at: ReadAt) {
         while let Some((fetch, early)) = self.replica_mut(id).disk.fetches.pop_front() {
-            let read = match reads_now {
-                true => self.replica(id).disk.read(fetch),
-                false => early,
+            let read = match at {
+                ReadAt::Start => early,
+                ReadAt::End => self.replica(id).disk.read(fetch),
             };
             self.trace.note(|| format!("{id} has fetched for {}", fetch.to));
             self.counts.fetches += 1;

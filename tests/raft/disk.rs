@@ -32,6 +32,13 @@ pub struct Saved {
     pub membership: Membership,
 }
 
+/// The moment of a fetch at which the disk is read.
+#[derive(Clone, Copy)]
+pub enum ReadAt {
+    Start,
+    End,
+}
+
 /// The result of a fetch.
 pub type Fetched = Result<Vec<Entry>, &'static str>;
 

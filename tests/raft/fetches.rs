@@ -4,6 +4,7 @@ use kapu::limits;
 use kapu::raft::{Fetch, Raft};
 use kapu::types::NodeId;
 
+use crate::disk::ReadAt;
 use crate::lab::{ELECTION_TICKS, Lab};
 
 /// A follower has missed `count` entries, and the others have restarted. Returns the leader, and its pending fetch.
@@ -33,13 +34,13 @@ fn fetching(count: u64, bytes: usize) -> (Lab, NodeId, Fetch) {
 fn complete(lab: &mut Lab, leader: NodeId, fetch: Fetch) -> u64 {
     let last = |lab: &Lab| lab.cluster.raft(fetch.to).expect("it runs").log().last().index.0;
     let before = last(lab);
-    lab.cluster.complete_fetches(leader, true);
+    lab.cluster.complete_fetches(leader, ReadAt::End);
     lab.tick();
     last(lab) - before
 }
 
 #[test]
-fn a_leader_commits_and_stays_while_it_waits() {
+fn a_leader_commits_and_keeps_its_term_during_a_fetch() {
     let (mut lab, leader, fetch) = fetching(1, 0);
     let payload = lab.start(leader).expect("it leads");
     lab.wait(4 * ELECTION_TICKS);
@@ -66,7 +67,7 @@ fn fetched_entries_fit_into_one_append_with_their_overhead() {
 fn a_fetch_of_entries_that_were_compacted_meanwhile_is_no_failure() {
     let (mut lab, leader, fetch) = fetching(1, 0);
     lab.cluster.compact(leader, Some(fetch.first));
-    lab.cluster.complete_fetches(leader, true);
+    lab.cluster.complete_fetches(leader, ReadAt::End);
     assert_eq!(lab.cluster.counts.fetches_failed, 1);
     lab.cluster.replica_mut(leader).disk.holds_fetches = false;
     lab.agree();

@@ -13,6 +13,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::cluster::Cluster;
+use crate::disk::ReadAt;
 use crate::replica::Shape;
 
 /// Maximum number of events before everything is healed.
@@ -185,8 +186,8 @@ impl Schedule {
     }
 
     pub fn complete_fetches(&mut self, id: NodeId) {
-        let reads_now = self.rng.random_bool(0.5);
-        self.cluster.complete_fetches(id, reads_now);
+        let at = [ReadAt::Start, ReadAt::End][self.rng.random_range(0..2)];
+        self.cluster.complete_fetches(id, at);
     }
 
     pub fn any_leader(&mut self) -> Option<NodeId> {

@@ -91,7 +91,7 @@ impl Core {
     /// Applies the committed entries, and returns all other effects of the events since the last flush.
     pub fn end_flush(&mut self, Flush { now }: Flush) -> Effects {
         let mut effects = Effects {
-            failure: self.failure.take().map(|failure| *failure),
+            failure: self.fetch_error.take().map(|error| Failure::Storage(*error)),
             ..Effects::default()
         };
         self.drain_raft(now, &mut effects);

@@ -216,6 +216,8 @@ fn reading_what_is_not_there_is_an_error(store: &dyn LogStore, p: PartitionId, q
     assert!(is_refused(store, p, 1, 2), "beyond the end");
     assert!(is_refused(store, p, 0, 1), "before the beginning");
     assert!(is_refused(store, q, 1, 1), "in a log that is empty");
+    append(store, p, vec![entry(1, 2, "b")]);
+    assert_eq!(read(store, p, 1, 2).len(), 2, "the store works after these errors");
 }
 
 fn compacted_entries_are_gone_and_the_rest_stays(store: &dyn LogStore, p: PartitionId, _: PartitionId) {

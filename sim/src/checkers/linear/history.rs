@@ -23,7 +23,7 @@ pub struct Known<'e> {
     /// The token in the outcome; zero if it has none.
     pub token: u64,
     /// For `InvalidOwner`: the token of the last grant that its owner had received before the call, if there was one.
-    pub own_token: Option<u64>,
+    pub last_granted_token: Option<u64>,
     /// The earliest end of the lease in the outcome.
     pub ends_ns: u64,
 }
@@ -100,9 +100,12 @@ impl<'e> History<'e> {
         let is_own_grant = |known: &&Known<'_>| {
             known.owner == owner && known.operation.outcome == Seen::Locked && known.return_ns <= operation.call_ns
         };
-        let grant = (operation.outcome == Seen::InvalidOwner).then(|| self.known.iter().rfind(is_own_grant));
+        let last_granted_token = match operation.outcome {
+            Seen::InvalidOwner => self.known.iter().rfind(is_own_grant).map(|grant| grant.token),
+            _ => None,
+        };
         self.known.push(Known {
-            own_token: grant.flatten().map(|grant| grant.token),
+            last_granted_token,
             operation,
             owner,
             return_ns,
