@@ -131,16 +131,59 @@ pub trait Blobs: Debug + Send + Sync {
     /// # Errors
     /// As [`Blobs::start`], also if the blob was removed during the call.
     fn read(&self, seq: u64) -> Result<Option<Vec<u8>>, StorageError>;
-    /// Reads a part of the blob `seq`; `None` as for [`Blobs::place`].
+    /// Reads the first of these parts, and those after it that need no further read of the disk. Empty if the first
+    /// blob has no [place](Blobs::place).
     ///
     /// # Errors
     /// As [`Blobs::read`].
-    fn read_part(&self, seq: u64, part: Range<usize>) -> Result<Option<Vec<u8>>, StorageError> {
-        let Some(blob) = self.read(seq)? else { return Ok(None) };
+    fn read_parts(&self, parts: &[Part]) -> Result<Vec<Vec<u8>>, StorageError> {
+        let Part { seq, bytes } = parts[0].clone();
+        let Some(blob) = self.read(seq)? else {
+            return Ok(Vec::new());
+        };
         record::decode(&blob, seq).map_err(|error| blob_error(self.file(), seq, error))?;
-        Ok(Some(blob[part].to_vec()))
+        Ok(vec![blob[bytes].to_vec()])
     }
     /// Forgets the blobs below `seq`, so that their space can be used again. The caller has already stored the place of
     /// the blob `seq`, which must exist.
     fn remove_below(&self, seq: u64);
+}
+
+/// A part of a blob.
+#[derive(Clone, Debug)]
+pub struct Part {
+    /// The blob.
+    pub seq: u64,
+    /// The bytes in it.
+    pub bytes: Range<usize>,
+}
+
+/// Returns one part after the other, with few reads of the disk.
+pub struct PartReader<'b> {
+    blobs: &'b dyn Blobs,
+    unread: &'b [Part],
+    read: std::vec::IntoIter<Vec<u8>>,
+}
+
+impl<'b> PartReader<'b> {
+    /// The parts are in the order in which they were written.
+    pub fn new(blobs: &'b dyn Blobs, parts: &'b [Part]) -> Self {
+        Self {
+            blobs,
+            unread: parts,
+            read: Vec::new().into_iter(),
+        }
+    }
+
+    /// The next part; `None` if its blob has no [place](Blobs::place), or after the last one.
+    ///
+    /// # Errors
+    /// As [`Blobs::read`].
+    pub fn next_part(&mut self) -> Result<Option<Vec<u8>>, StorageError> {
+        if self.read.len() == 0 && !self.unread.is_empty() {
+            self.read = self.blobs.read_parts(self.unread)?.into_iter();
+            self.unread = &self.unread[self.read.len()..];
+        }
+        Ok(self.read.next())
+    }
 }

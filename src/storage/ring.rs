@@ -27,7 +27,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::StorageError;
-use super::blobs::{Blobs, Place};
+use super::blobs::{Blobs, Part, Place};
 use super::named_file::NamedFile;
 use crate::types::StorageId;
 
@@ -39,6 +39,10 @@ const HEADER: usize = 4;
 const GROWTH: u64 = 256;
 /// The number of sectors that are read together to search the file.
 const SEARCH: u64 = 2048;
+/// Parts of blobs are read together if at most this number of sectors is between them: 16 KiB.
+const GAP_MAX: u64 = 32;
+/// The maximum number of sectors in such a read: 1 MiB.
+const READ_MAX: u64 = 2048;
 
 /// The place of the first sector.
 const HEAD: Place = Place {
@@ -254,6 +258,39 @@ impl Ring {
         Ok(Some(blob))
     }
 
+    /// The first parts that one read can get, and the positions of their sectors with all sectors in between.
+    fn neighbours(&self, parts: &[Part]) -> (Vec<(Place, Range<usize>)>, Range<u64>) {
+        let (mut near, mut span) = (Vec::new(), 0..0);
+        for Part { seq, bytes } in parts {
+            let Some(place) = self.place(*seq) else { break };
+            let next = positions(place, bytes);
+            if near.is_empty() {
+                span = next;
+            } else if (span.start..=span.end + GAP_MAX).contains(&next.start) && next.end <= span.start + READ_MAX {
+                span.end = span.end.max(next.end);
+            } else {
+                break;
+            }
+            near.push((place, bytes.clone()));
+        }
+        (near, span)
+    }
+
+    /// Checks the sectors with a part of the blob at `place`, and returns that part.
+    fn extract(&self, place: Place, part: &Range<usize>, sectors: &[u8]) -> Result<Vec<u8>, StorageError> {
+        let skipped = (HEADER + part.start) / PAYLOAD;
+        let mut bytes = Vec::with_capacity(sectors.len());
+        for (number, sector) in (place.first_sector + skipped as u64..).zip(sectors.chunks(SECTOR)) {
+            let Found::Expected { payload, .. } = self.inspect(sector, place.seq, number) else {
+                return Err(self.damaged(place));
+            };
+            bytes.extend(payload);
+        }
+        bytes.drain(..HEADER + part.start - skipped * PAYLOAD);
+        bytes.truncate(part.len());
+        Ok(bytes)
+    }
+
     /// Reads `count` sectors; `None` if not all of them were filled.
     fn read_sectors(&self, position: u64, count: u64) -> Result<Option<Vec<u8>>, StorageError> {
         if position + count > self.lock().length {
@@ -349,21 +386,19 @@ impl Blobs for Ring {
         blob.map(Some).ok_or_else(|| self.damaged(place))
     }
 
-    fn read_part(&self, seq: u64, part: Range<usize>) -> Result<Option<Vec<u8>>, StorageError> {
-        let Some(place) = self.place(seq) else { return Ok(None) };
-        let (skipped, end) = ((HEADER + part.start) / PAYLOAD, (HEADER + part.end).div_ceil(PAYLOAD));
-        let sectors = self.read_sectors(place.position + skipped as u64, (end - skipped) as u64)?;
-        let sectors = sectors.ok_or_else(|| self.damaged(place))?;
-        let mut bytes = Vec::with_capacity(sectors.len());
-        for (number, sector) in (place.first_sector + skipped as u64..).zip(sectors.chunks(SECTOR)) {
-            let Found::Expected { payload, .. } = self.inspect(sector, seq, number) else {
-                return Err(self.damaged(place));
-            };
-            bytes.extend(payload);
-        }
-        bytes.drain(..HEADER + part.start - skipped * PAYLOAD);
-        bytes.truncate(part.len());
-        Ok(Some(bytes))
+    fn read_parts(&self, parts: &[Part]) -> Result<Vec<Vec<u8>>, StorageError> {
+        let (near, span) = self.neighbours(parts);
+        let Some((first, _)) = near.first() else {
+            return Ok(Vec::new());
+        };
+        let sectors = self.read_sectors(span.start, span.end - span.start)?;
+        let sectors = sectors.ok_or_else(|| self.damaged(*first))?;
+        let of_part = |(place, bytes): &(Place, Range<usize>)| {
+            let wanted = positions(*place, bytes);
+            let at = |position| usize::try_from(position - span.start).expect("they are in memory") * SECTOR;
+            self.extract(*place, bytes, &sectors[at(wanted.start)..at(wanted.end)])
+        };
+        near.iter().map(of_part).collect()
     }
 
     fn remove_below(&self, seq: u64) {
@@ -372,6 +407,12 @@ impl Blobs for Ring {
         let first = state.blobs.front().map(|place| place.seq);
         assert_eq!(first, Some(seq), "the first remaining blob exists");
     }
+}
+
+/// The positions of the sectors with a part of the blob at `place`.
+const fn positions(place: Place, part: &Range<usize>) -> Range<u64> {
+    let (start, end) = ((HEADER + part.start) / PAYLOAD, (HEADER + part.end).div_ceil(PAYLOAD));
+    place.position + start as u64..place.position + end as u64
 }
 
 impl State {

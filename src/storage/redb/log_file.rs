@@ -20,7 +20,7 @@ use super::scan::{self, Scanned};
 use crate::config::LogEngine;
 use crate::env::Disk;
 use crate::raft::{Entry, Persist};
-use crate::storage::blobs::{Blobs, Place};
+use crate::storage::blobs::{Blobs, Part, PartReader, Place};
 use crate::storage::log::index::{Location, LogIndex, Run};
 use crate::storage::log::record::{self, Record, RecordError, Span};
 use crate::storage::read::{Budget, missing};
@@ -287,12 +287,21 @@ impl LogFile {
         runs: &[Run],
         bytes_max: usize,
     ) -> Result<Vec<Entry>, StorageError> {
+        let part = |run: &Run| match run.location {
+            Location::Blob(seq, span) => Some(Part {
+                seq,
+                bytes: span.range(),
+            }),
+            Location::Moved => None,
+        };
+        let parts = Vec::from_iter(runs.iter().filter_map(part));
+        let mut records = PartReader::new(&*self.blobs, &parts);
         let mut budget = Budget::new(bytes_max);
         let mut entries = Vec::new();
         for run in runs {
             let mut next = run.first;
             while next <= run.last {
-                for entry in self.read_from(transaction, partition, Run { first: next, ..*run })? {
+                for entry in self.read_from(transaction, &mut records, partition, Run { first: next, ..*run })? {
                     if !budget.take(entry.payload.len()) {
                         return Ok(entries);
                     }
@@ -305,17 +314,17 @@ impl LogFile {
     }
 
     /// Reads at least the first entry of a run. A run of moved entries may be as large as the whole log, so it is read
-    /// in parts.
+    /// in parts. A run in a blob is the next one of `records`.
     fn read_from(
         &self,
         transaction: &ReadTransaction,
+        records: &mut PartReader<'_>,
         partition: PartitionId,
         mut run: Run,
     ) -> Result<Vec<Entry>, StorageError> {
         let entries = match run.location {
-            Location::Blob(seq, span) => {
-                let record = self.blobs.read_part(seq, span.range())?;
-                let record = record.ok_or_else(|| missing_blob(&*self.blobs, seq))?;
+            Location::Blob(seq, _) => {
+                let record = records.next_part()?.ok_or_else(|| missing_blob(&*self.blobs, seq))?;
                 record::decode_entries(&record, partition, (run.first, run.last))
                     .map_err(|error| blob_error(self.blobs.file(), seq, error))?
             }

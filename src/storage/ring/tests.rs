@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::env::{BoxFuture, Disk, DiskFile};
 use crate::storage::MemoryDisk;
+use crate::storage::blobs::PartReader;
 
 const ID: StorageId = StorageId(7);
 
@@ -29,12 +30,36 @@ fn check(ring: &Ring, lengths: &[usize]) {
     for seq in ring.seqs() {
         let length = lengths[seq as usize - 1];
         assert_eq!(ring.read(seq).unwrap(), Some(blob(seq, length)));
-        let part = length / 3..length / 2;
-        assert_eq!(
-            ring.read_part(seq, part.clone()).unwrap(),
-            Some(blob(seq, length)[part].to_vec())
-        );
     }
+    let parts = |seq: u64| {
+        let length = lengths[seq as usize - 1];
+        [length / 3..length / 2, length / 2..length].map(|bytes| Part { seq, bytes })
+    };
+    let parts = Vec::from_iter(ring.seqs().flat_map(parts));
+    let mut reader = PartReader::new(ring, &parts);
+    for Part { seq, bytes } in &parts {
+        let whole = blob(*seq, lengths[*seq as usize - 1]);
+        assert_eq!(reader.next_part().unwrap().unwrap(), whole[bytes.clone()]);
+    }
+    assert_eq!(reader.next_part().unwrap(), None);
+}
+
+/// Symptom: on a disk with slow reads, a follower fell further and further behind.
+/// Cause: the leader needed one read for each entry, and appended entries faster than that.
+#[test]
+fn parts_share_a_read_up_to_the_limits_of_gap_and_size() {
+    let ring = open(&MemoryDisk::default(), Place::FIRST, 1);
+    // Each blob has one sector.
+    (1..=2 * READ_MAX).for_each(|seq| ring.append(seq, &blob(seq, 10)).unwrap());
+    let in_one_read = |seqs: &[u64]| {
+        let parts = Vec::from_iter(seqs.iter().map(|&seq| Part { seq, bytes: 0..10 }));
+        ring.read_parts(&parts).unwrap().len() as u64
+    };
+    assert_eq!(in_one_read(&[1, 2 + GAP_MAX]), 2);
+    assert_eq!(in_one_read(&[1, 3 + GAP_MAX]), 1);
+    assert_eq!(in_one_read(&Vec::from_iter(ring.seqs())), READ_MAX);
+    ring.remove_below(2);
+    assert_eq!(in_one_read(&[1, 2]), 0);
 }
 
 #[test]
