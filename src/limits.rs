@@ -143,7 +143,9 @@ pub const APPENDS_IN_FLIGHT_MAX: usize = 128;
 pub const APPEND_BYTES_IN_FLIGHT_MAX: usize = 8 * 1024 * 1024;
 /// The maximum number of entries that a leader reads from its disk for a follower at a time. Each entry may need one
 /// read of the disk, so this limits how long other fetches and a stop of the node wait.
-pub const FETCH_ENTRIES_MAX: u64 = 256;
+pub const FETCH_ENTRIES_MAX: u64 = 64;
+/// If reading these entries takes longer, the disk counts as hung.
+pub const FETCH_TIME_MAX: Duration = Duration::from_secs(5);
 /// The maximum size of uncommitted entries at a leader, in bytes. Above it, proposals are refused as overloaded.
 pub const UNCOMMITTED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The maximum size of the recent entries that a partition keeps in memory for replicas that lack them. Older ones are

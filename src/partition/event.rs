@@ -40,6 +40,8 @@ pub enum Event {
         /// Its result.
         read: Result<Vec<Entry>, Box<StorageError>>,
     },
+    /// The node has waited too long for such a read, of any partition. It comes with each tick.
+    FetchHangs,
     /// The rows of the state are durable up to this mark.
     StateSaved(StateMark),
     /// A caller proposes a command.

@@ -150,6 +150,7 @@ impl EventLoop {
 
     /// Lets the partitions without work sleep, and passes a tick to the others.
     fn tick(&mut self, disk_hangs: bool) {
+        let fetch_hangs = self.shared.fetcher.hangs();
         for slot in std::mem::take(&mut self.awake) {
             let Some(actor) = &mut self.actors[slot] else { continue };
             if let Some(sleep) = actor.try_sleep() {
@@ -158,11 +159,15 @@ impl EventLoop {
             } else {
                 self.awake.push(slot);
                 self.push(slot, Event::Tick);
+                if fetch_hangs {
+                    self.push(slot, Event::FetchHangs);
+                }
             }
         }
         let (events, heartbeats) = self.sleepers.tick(self.shared.clock.now_with_suspend(), disk_hangs);
         events.into_iter().for_each(|(slot, event)| self.push(slot, event));
-        if let Some(heartbeats) = heartbeats {
+        if let Some(mut heartbeats) = heartbeats {
+            heartbeats.disk_hangs |= fetch_hangs;
             self.shared.outbound.send_heartbeats(heartbeats);
         }
     }

@@ -2,10 +2,12 @@
 //!
 //! A node has one such thread. Its queue needs no limit of its own: a partition has one [`Fetch`] for each follower.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use tokio::sync::mpsc;
 
+use crate::clock::Clock;
 use crate::env::Env;
 use crate::limits;
 use crate::partition::actor::OnFailure;
@@ -16,33 +18,70 @@ use crate::raft::Fetch;
 use crate::storage::LogStore;
 use crate::types::PartitionId;
 
-/// The queue of the thread. The thread ends when all clones are dropped.
+/// A handle of the thread. The thread ends when all handles are dropped.
 #[derive(Clone)]
-pub struct Fetcher(mpsc::UnboundedSender<(PartitionId, Fetch, Mailbox)>);
+pub struct Fetcher {
+    queue: mpsc::UnboundedSender<(PartitionId, Fetch, Mailbox)>,
+    reading: Arc<Reading>,
+}
+
+/// The read in progress.
+struct Reading {
+    clock: Arc<dyn Clock>,
+    /// When it began; `None` between reads.
+    began: Mutex<Option<Duration>>,
+}
+
+impl Reading {
+    fn set(&self, is_reading: bool) {
+        *self.began.lock().unwrap_or_else(PoisonError::into_inner) = is_reading.then(|| self.clock.now());
+    }
+
+    fn took(&self) -> Option<Duration> {
+        let began = *self.began.lock().unwrap_or_else(PoisonError::into_inner);
+        began.map(|began| self.clock.now().saturating_sub(began))
+    }
+}
 
 impl Fetcher {
     /// Starts the thread. It holds `log` only during a read, so the fetches in the queue do not delay a stop.
     #[must_use]
     pub fn start(env: &Env, log: &Arc<dyn LogStore>, on_failure: OnFailure) -> Self {
-        let (queue, mut fetches) = mpsc::unbounded_channel::<(PartitionId, Fetch, Mailbox)>();
+        let (queue, mut fetches) = mpsc::unbounded_channel();
+        let reading = Arc::new(Reading {
+            clock: Arc::clone(&env.clock),
+            began: Mutex::new(None),
+        });
+        let fetcher = Self {
+            queue,
+            reading: Arc::clone(&reading),
+        };
         let (disk, log) = (Arc::clone(&env.disk), Arc::downgrade(log));
         let run = async move {
             while let Some((partition, fetch, mailbox)) = fetches.recv().await {
+                reading.set(true);
                 disk.pace().await;
                 let Some(log) = log.upgrade() else { return };
                 let _watch = PanicWatch(partition, Arc::clone(&on_failure));
                 let read = log.read(partition, fetch.first, fetch.last, limits::APPEND_BYTES_MAX);
+                reading.set(false);
                 let read = read.map_err(Box::new);
                 mailbox.push(Event::Fetched { fetch, read });
             }
         };
         env.spawn.spawn_blocking("kapu-fetcher", Box::pin(run));
-        Self(queue)
+        fetcher
     }
 
     /// Starts a fetch. Its result arrives in `mailbox`.
     pub(super) fn fetch(&self, partition: PartitionId, fetch: Fetch, mailbox: &Mailbox) {
         // An error means that the thread has ended, because the node stops.
-        drop(self.0.send((partition, fetch, mailbox.clone())));
+        drop(self.queue.send((partition, fetch, mailbox.clone())));
+    }
+
+    /// Whether one read takes too long. The time in the queue does not count: with many fetches, another leader would
+    /// be no faster.
+    pub(super) fn hangs(&self) -> bool {
+        self.reading.took().is_some_and(|took| took > limits::FETCH_TIME_MAX)
     }
 }

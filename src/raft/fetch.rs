@@ -81,4 +81,20 @@ impl Raft {
         }
         Ok(())
     }
+
+    /// Handles a fetch that hangs. If this leader has no majority without the followers that need its disk, it
+    /// transfers the leadership to a voter that has their entries.
+    pub fn handle_hung_fetch(&mut self) {
+        let RoleState::Leader(leader) = &self.role else { return };
+        let keeps_up = |node: NodeId| {
+            self.live_follower(node).is_some() && leader.progress[&node].next() >= self.log.first_in_memory()
+        };
+        if self.membership().reached(|node| node == self.id() || keeps_up(node)) {
+            return;
+        }
+        let voters = self.membership().voters().filter(|node| keeps_up(*node));
+        if let Some(to) = voters.max_by_key(|node| leader.progress[node].matched()) {
+            self.transfer_leader_to(to);
+        }
+    }
 }

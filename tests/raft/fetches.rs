@@ -9,10 +9,18 @@ use crate::lab::{ELECTION_TICKS, Lab};
 
 /// A follower has missed `count` entries, and the others have restarted. Returns the leader, and its pending fetch.
 fn fetching(count: u64, bytes: usize) -> (Lab, NodeId, Fetch) {
-    let mut lab = Lab::new(3);
+    fetching_among(3, count, bytes)
+}
+
+fn fetching_among(nodes: u64, count: u64, bytes: usize) -> (Lab, NodeId, Fetch) {
+    let mut lab = Lab::new(nodes);
     lab.agree();
     let leader = lab.leader();
-    let follower = lab.ids().into_iter().find(|id| *id != leader).expect("there are three");
+    let follower = lab
+        .ids()
+        .into_iter()
+        .find(|id| *id != leader)
+        .expect("there are several");
     lab.disconnect(follower);
     let payloads = (0..count).map(|_| lab.payload(bytes)).collect();
     lab.cluster.propose(leader, payloads);
@@ -49,6 +57,27 @@ fn a_leader_commits_and_keeps_its_term_during_a_fetch() {
     complete(&mut lab, leader, fetch);
     lab.tick();
     assert!(lab.has_applied(fetch.to, &payload));
+}
+
+/// Symptom: a leader whose reads hung could not commit and kept its leadership, although another voter had all entries.
+#[test]
+fn a_leader_whose_fetch_hangs_leaves_only_if_it_needs_that_follower() {
+    let (mut lab, leader, fetch) = fetching_among(4, 1, 0);
+    let hang = |lab: &mut Lab| {
+        for _ in 0..4 * ELECTION_TICKS {
+            lab.cluster.event(leader, Raft::handle_hung_fetch);
+            lab.tick();
+        }
+    };
+    hang(&mut lab);
+    assert_eq!((lab.leader(), lab.term(leader)), (leader, fetch.term));
+
+    let others = Vec::from_iter(lab.ids().into_iter().filter(|id| ![leader, fetch.to].contains(id)));
+    lab.crash(others[0]);
+    lab.cluster.replica_mut(others[1]).disk.holds_fetches = false;
+    hang(&mut lab);
+    assert_eq!(lab.leader(), others[1]);
+    lab.agree();
 }
 
 #[test]
