@@ -358,6 +358,7 @@ impl NodeRow {
     fn state(&self) -> String {
         match self.lacks {
             _ if !self.live => "no reply".to_owned(),
+            Some(lacks @ 1..) if self.up_to_date => format!("up to date, except for {lacks} entries"),
             _ if self.up_to_date => "up to date".to_owned(),
             Some(lacks) => format!("{lacks} entries behind"),
             None => "up, but follows no leader".to_owned(),

@@ -44,6 +44,18 @@ NODE         PEER ADDRESS  ZONE  PRIORITY  VOTER OF  MOVING  LEADS  REQUESTS/S  
     assert_eq!(NodeList::of(&view()).text(), expected);
 }
 
+/// Symptom: `kapu status --check` said that this list shows what a node lacks, but it said only "up to date".
+#[test]
+fn a_node_that_lacks_few_entries_shows_their_number() {
+    let row = NodeRow {
+        live: true,
+        up_to_date: true,
+        lacks: Some(825),
+        ..NodeRow::default()
+    };
+    assert_eq!(row.state(), "up to date, except for 825 entries");
+}
+
 /// Symptom: during an outage, a dead node without replicas looked as if it was removed.
 #[test]
 fn all_members_are_listed_while_the_system_partition_has_no_leader() {
