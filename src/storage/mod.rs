@@ -132,8 +132,8 @@ pub trait LogStore: Send + Sync {
     /// entry. It may block, and may run at the same time as any other call.
     ///
     /// # Errors
-    /// If they cannot be read, or if one of them is not in the log. The second case must not stop the store: a
-    /// compaction may have overtaken the read.
+    /// If they cannot be read, or if one of them is not in the log. In the second case, the store continues and does
+    /// not call its [`FailureHandler`]: a compaction may have overtaken the read.
     fn read(
         &self,
         partition: PartitionId,
