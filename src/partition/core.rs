@@ -239,7 +239,7 @@ impl Core {
                     self.fetch_error = Some(error);
                 }
             }
-            Event::FetchHangs => self.raft.handle_hung_fetch(),
+            Event::FetchHangs => self.raft.tick_hung_fetch(),
             Event::StateSaved(mark) => self.state_saved(mark),
             Event::Propose { command, reply } => self.commands.push_back((command, reply)),
             Event::Query { query, reply } => self.questions.push((Question::Query(query), reply)),

@@ -16,7 +16,7 @@ use crate::partition::failure::PanicWatch;
 use crate::partition::mailbox::Mailbox;
 use crate::raft::Fetch;
 use crate::storage::LogStore;
-use crate::types::PartitionId;
+use crate::types::{Index, PartitionId};
 
 /// A handle of the thread. The thread ends when all handles are dropped.
 #[derive(Clone)]
@@ -47,7 +47,7 @@ impl Fetcher {
     /// Starts the thread. It holds `log` only during a read, so the fetches in the queue do not delay a stop.
     #[must_use]
     pub fn start(env: &Env, log: &Arc<dyn LogStore>, on_failure: OnFailure) -> Self {
-        let (queue, mut fetches) = mpsc::unbounded_channel();
+        let (queue, mut fetches) = mpsc::unbounded_channel::<(_, Fetch, Mailbox)>();
         let reading = Arc::new(Reading {
             clock: Arc::clone(&env.clock),
             began: Mutex::new(None),
@@ -58,12 +58,16 @@ impl Fetcher {
         };
         let (disk, log) = (Arc::clone(&env.disk), Arc::downgrade(log));
         let run = async move {
+            let mut portion = Portion::FIRST;
             while let Some((partition, fetch, mailbox)) = fetches.recv().await {
                 reading.set(true);
                 disk.pace().await;
                 let Some(log) = log.upgrade() else { return };
                 let _watch = PanicWatch(partition, Arc::clone(&on_failure));
-                let read = log.read(partition, fetch.first, fetch.last, limits::APPEND_BYTES_MAX);
+                let last = fetch.last.min(Index(fetch.first.0 + portion.0 - 1));
+                let read = log.read(partition, fetch.first, last, limits::APPEND_BYTES_MAX);
+                let count = read.as_ref().map_or(0, Vec::len) as u64;
+                portion = portion.after(count, reading.took().unwrap_or_default());
                 reading.set(false);
                 let read = read.map_err(Box::new);
                 mailbox.push(Event::Fetched { fetch, read });
@@ -83,5 +87,43 @@ impl Fetcher {
     /// be no faster.
     pub(super) fn hangs(&self) -> bool {
         self.reading.took().is_some_and(|took| took > limits::FETCH_TIME_MAX)
+    }
+}
+
+/// The number of entries in one read. A slow disk gets short reads, so that it does not count as hung.
+#[derive(Clone, Copy)]
+struct Portion(u64);
+
+impl Portion {
+    const FIRST: Self = Self(8);
+
+    /// The next portion, after reading `count` entries took this time.
+    fn after(self, count: u64, took: Duration) -> Self {
+        if took < limits::FETCH_TIME_MAX / 5 {
+            Self(self.0.max(2 * count).min(limits::FETCH_ENTRIES_MAX))
+        } else if took > limits::FETCH_TIME_MAX / 2 {
+            Self((count / 4).max(1))
+        } else {
+            self
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Symptom: with 100 ms for each entry, two voters took turns as leader, and the follower never got an entry.
+    /// Cause: each fetch counted as hung, and the leadership had moved when its result came.
+    #[test]
+    fn the_portion_follows_the_speed_of_the_disk() {
+        let mut portion = Portion::FIRST;
+        for (entry_ms, expected) in [(1, limits::FETCH_ENTRIES_MAX), (100, 16), (3000, 1), (100, 16)] {
+            for _ in 0..10 {
+                portion = portion.after(portion.0, Duration::from_millis(entry_ms * portion.0));
+            }
+            assert_eq!(portion.0, expected, "{entry_ms} ms for each entry");
+        }
+        assert_eq!(portion.after(1, Duration::ZERO).0, 16, "a short fetch changes nothing");
     }
 }

@@ -1,8 +1,8 @@
 //! Old entries that a follower needs, and that the leader has only on its disk.
 //!
-//! A read may take long, and the leader must send heartbeats meanwhile. So it returns a [`Fetch`], and its caller passes
-//! the entries to [`Raft::fetched`] later. A leader never replaces its own entries. So the result is valid if it still
-//! leads in the same term, and the entries are not compacted.
+//! A read may take long, and the leader must send heartbeats meanwhile. So it returns a [`Fetch`], and its caller
+//! passes the entries to [`Raft::fetched`] later. A leader never replaces its own entries. So the result is valid if it
+//! still leads in the same term, and the entries are not compacted.
 
 use std::collections::BTreeSet;
 
@@ -11,6 +11,10 @@ use crate::raft::log::fits;
 use crate::raft::message::Entry;
 use crate::raft::replica::{Raft, RoleState};
 use crate::types::{Index, NodeId, Term};
+
+/// While a fetch hangs, a leader tries a transfer once in this number of election timeouts. The disk of the next leader
+/// may hang too, and the two must still serve requests.
+const HUNG_TIMEOUTS: u32 = 4;
 
 /// A request to read durable entries for a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +25,7 @@ pub struct Fetch {
     pub term: Term,
     /// The first entry.
     pub first: Index,
-    /// The last entry. The caller may stop earlier, at [`limits::APPEND_BYTES_MAX`].
+    /// The last entry. The caller may return fewer entries, but at least one.
     pub last: Index,
 }
 
@@ -82,19 +86,36 @@ impl Raft {
         Ok(())
     }
 
-    /// Handles a fetch that hangs. If this leader has no majority without the followers that need its disk, it
-    /// transfers the leadership to a voter that has their entries.
-    pub fn handle_hung_fetch(&mut self) {
-        let RoleState::Leader(leader) = &self.role else { return };
-        let keeps_up = |node: NodeId| {
-            self.live_follower(node).is_some() && leader.progress[&node].next() >= self.log.first_in_memory()
-        };
-        if self.membership().reached(|node| node == self.id() || keeps_up(node)) {
+    /// Handles a tick while a fetch of this node hangs. If a follower needs the disk of this leader, the leadership
+    /// goes to a voter that has those entries.
+    pub fn tick_hung_fetch(&mut self) {
+        let interval = HUNG_TIMEOUTS * self.config.election_ticks;
+        let RoleState::Leader(leader) = &mut self.role else {
             return;
-        }
-        let voters = self.membership().voters().filter(|node| keeps_up(*node));
-        if let Some(to) = voters.max_by_key(|node| leader.progress[node].matched()) {
+        };
+        leader.hung_fetch_ticks = (leader.hung_fetch_ticks + 1) % interval;
+        if leader.hung_fetch_ticks == 0
+            && let Some(to) = self.successor_for_hung_fetch()
+        {
             self.transfer_leader_to(to);
         }
+    }
+
+    /// The best voter among the live followers that do not need the disk; `None` if no live follower needs it.
+    fn successor_for_hung_fetch(&self) -> Option<NodeId> {
+        let RoleState::Leader(leader) = &self.role else {
+            return None;
+        };
+        let live = leader
+            .progress
+            .iter()
+            .filter(|(node, _)| self.live_follower(**node).is_some());
+        let (waiting, others): (Vec<_>, Vec<_>) =
+            live.partition(|(_, progress)| progress.next() < self.log.first_in_memory());
+        let voters = others
+            .into_iter()
+            .filter(|(node, _)| self.membership().has_vote(**node));
+        let (best, _) = voters.max_by_key(|(_, progress)| progress.matched())?;
+        (!waiting.is_empty()).then_some(*best)
     }
 }

@@ -46,6 +46,7 @@ pub struct Leader {
     pub(super) transfer: Option<Transfer>,
     pub(super) heartbeat_elapsed: u32,
     pub(super) quorum_elapsed: u32,
+    pub(super) hung_fetch_ticks: u32,
     /// The last index and the size of each proposal that is not committed yet.
     uncommitted: VecDeque<(Index, usize)>,
     uncommitted_bytes: usize,
@@ -66,6 +67,7 @@ impl Raft {
             transfer: None,
             heartbeat_elapsed: 0,
             quorum_elapsed: 0,
+            hung_fetch_ticks: 0,
             uncommitted: VecDeque::new(),
             uncommitted_bytes: 0,
         });

@@ -75,7 +75,6 @@ impl StateMachine for Journal {
 #[derive(Default)]
 pub struct Cluster {
     pub network: MemoryNetwork,
-    pub replication: Option<usize>,
     voters: BTreeMap<NodeId, String>,
     worlds: Mutex<BTreeMap<u64, Env>>,
     nodes: BTreeMap<u64, Node>,
@@ -107,11 +106,10 @@ impl Cluster {
     }
 
     pub fn builder_in(&self, id: u64, world: Env) -> NodeBuilder {
-        let mut config = match self.voters.contains_key(&NodeId(id)) {
+        let config = match self.voters.contains_key(&NodeId(id)) {
             true => NodeConfig::voter(NodeId(id), &self.voters),
             false => NodeConfig::newcomer(NodeId(id), &address(id)),
         };
-        config.replication = self.replication;
         Node::builder(world, config, |_| Box::new(Journal::default()))
     }
 

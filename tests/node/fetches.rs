@@ -36,11 +36,10 @@ impl LogStore for Hooked {
     }
 }
 
-/// Four nodes. Node 4 returns, and needs more entries than the others keep in memory. Node 1 leads, and calls
+/// Node 3 returns, and needs more entries than the others keep in memory. Node 1 leads, and calls
 /// `before_read`.
 async fn with_returning_follower(before_read: BeforeRead) -> Cluster {
-    let mut cluster = Cluster::of(4);
-    cluster.replication = Some(4);
+    let mut cluster = Cluster::of(3);
     let world = Env {
         spawn: Arc::new(TokioSpawn),
         ..Env::memory(&cluster.network).unwrap()
@@ -51,7 +50,7 @@ async fn with_returning_follower(before_read: BeforeRead) -> Cluster {
         Ok(Opened { log, ..opened })
     });
     cluster.run(builder).await;
-    for id in 2..=4 {
+    for id in 2..=3 {
         cluster.run(cluster.builder(id)).await;
     }
     cluster.replicate("a").await;
@@ -62,12 +61,12 @@ async fn with_returning_follower(before_read: BeforeRead) -> Cluster {
         .await
         .unwrap();
     eventually(|| cluster.handles().iter().all(|node| node.leader(P) == Some(NodeId(1)))).await;
-    cluster.stop(4).await;
+    cluster.stop(3).await;
     let large = "x".repeat(limits::COMMAND_BYTES_MAX);
     for _ in 0..2 * limits::LOG_TAIL_BYTES_MAX / large.len() {
         cluster.replicate(&large).await;
     }
-    cluster.run(cluster.builder(4)).await;
+    cluster.run(cluster.builder(3)).await;
     cluster
 }
 
@@ -98,20 +97,19 @@ async fn a_leader_serves_while_it_reads_entries_for_a_follower() {
     let (cluster, open) = with_blocked_read().await;
     cluster.replicate("b").await;
     let last = status(&cluster.handle(1)).last;
-    assert!(status(&cluster.handle(4)).last < last);
+    assert!(status(&cluster.handle(3)).last < last);
     drop(open);
-    eventually(|| status(&cluster.handle(4)).applied >= last).await;
+    eventually(|| status(&cluster.handle(3)).applied >= last).await;
     cluster.close().await;
 }
 
-/// Symptom: the partition could not commit, and the node with the hung disk looked healthy.
+/// Symptom: the follower never caught up, and the node with the hung disk looked healthy.
 #[tokio::test]
 async fn a_node_whose_read_hangs_says_so_and_lets_another_one_lead() {
-    let (mut cluster, open) = with_blocked_read().await;
-    cluster.stop(3).await;
+    let (cluster, open) = with_blocked_read().await;
     let last = status(&cluster.handle(1)).last;
     eventually(|| cluster.handle(1).status().waits_for.contains("its disk")).await;
-    eventually(|| status(&cluster.handle(4)).applied > last).await;
+    eventually(|| status(&cluster.handle(3)).applied > last).await;
     drop(open);
     cluster.close().await;
 }

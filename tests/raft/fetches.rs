@@ -9,18 +9,10 @@ use crate::lab::{ELECTION_TICKS, Lab};
 
 /// A follower has missed `count` entries, and the others have restarted. Returns the leader, and its pending fetch.
 fn fetching(count: u64, bytes: usize) -> (Lab, NodeId, Fetch) {
-    fetching_among(3, count, bytes)
-}
-
-fn fetching_among(nodes: u64, count: u64, bytes: usize) -> (Lab, NodeId, Fetch) {
-    let mut lab = Lab::new(nodes);
+    let mut lab = Lab::new(3);
     lab.agree();
     let leader = lab.leader();
-    let follower = lab
-        .ids()
-        .into_iter()
-        .find(|id| *id != leader)
-        .expect("there are several");
+    let follower = lab.ids().into_iter().find(|id| *id != leader).expect("there are three");
     lab.disconnect(follower);
     let payloads = (0..count).map(|_| lab.payload(bytes)).collect();
     lab.cluster.propose(leader, payloads);
@@ -59,25 +51,37 @@ fn a_leader_commits_and_keeps_its_term_during_a_fetch() {
     assert!(lab.has_applied(fetch.to, &payload));
 }
 
-/// Symptom: a leader whose reads hung could not commit and kept its leadership, although another voter had all entries.
-#[test]
-fn a_leader_whose_fetch_hangs_leaves_only_if_it_needs_that_follower() {
-    let (mut lab, leader, fetch) = fetching_among(4, 1, 0);
-    let hang = |lab: &mut Lab| {
-        for _ in 0..4 * ELECTION_TICKS {
-            lab.cluster.event(leader, Raft::handle_hung_fetch);
-            lab.tick();
+/// Lets the fetch of each of these nodes hang, and returns the number of elections meanwhile.
+fn hang(lab: &mut Lab, nodes: &[NodeId], timeouts: u32) -> usize {
+    let before = lab.cluster.checks.elections();
+    for _ in 0..timeouts * ELECTION_TICKS {
+        for node in nodes {
+            lab.cluster.event(*node, Raft::tick_hung_fetch);
         }
-    };
-    hang(&mut lab);
-    assert_eq!((lab.leader(), lab.term(leader)), (leader, fetch.term));
+        lab.tick();
+    }
+    lab.cluster.checks.elections() - before
+}
 
-    let others = Vec::from_iter(lab.ids().into_iter().filter(|id| ![leader, fetch.to].contains(id)));
-    lab.crash(others[0]);
-    lab.cluster.replica_mut(others[1]).disk.holds_fetches = false;
-    hang(&mut lab);
-    assert_eq!(lab.leader(), others[1]);
+/// Symptom: a follower never caught up with a leader whose reads hung, although another voter had all entries.
+#[test]
+fn a_leader_whose_fetch_hangs_leaves_only_if_a_follower_needs_its_disk() {
+    let (mut lab, leader, fetch) = fetching(1, 0);
+    lab.disconnect(fetch.to);
+    assert_eq!(hang(&mut lab, &[leader], 12), 0);
+    lab.connect(fetch.to);
+    for id in lab.ids() {
+        lab.cluster.replica_mut(id).disk.holds_fetches = id == leader;
+    }
+    assert_eq!(hang(&mut lab, &[leader], 12), 1);
     lab.agree();
+}
+
+#[test]
+fn two_voters_whose_fetches_hang_change_the_leader_rarely() {
+    let (mut lab, ..) = fetching(1, 0);
+    let all = lab.ids();
+    assert_eq!(hang(&mut lab, &all, 13), 3);
 }
 
 #[test]
