@@ -11,6 +11,8 @@ mod calls;
 mod events;
 #[path = "node/fetches.rs"]
 mod fetches;
+#[path = "node/hooked.rs"]
+mod hooked;
 #[path = "node/leaders.rs"]
 mod leaders;
 #[path = "node/membership.rs"]

@@ -7,12 +7,11 @@ use kapu::env::Env;
 use kapu::error::PartitionError;
 use kapu::node::{NodeBuilder, NodeFailure};
 use kapu::partition::{Applied, Observer};
-use kapu::raft::{Entry, Position};
 use kapu::status::PartitionStatus;
-use kapu::storage::{FailureHandler, LogStore, LogWrite, Opened, Recovered, StorageError, memory};
-use kapu::types::{Index, PartitionId};
+use kapu::storage::{FailureHandler, StorageError, memory};
 
 use crate::bench_top::{Cluster, P, text};
+use crate::hooked::{self, Hook};
 
 /// How far the log of partition `P` has come.
 #[derive(Default)]
@@ -30,48 +29,14 @@ impl Observer for Progress {
     }
 }
 
-/// Another store that records its progress.
-struct Watched {
-    store: Arc<dyn LogStore>,
-    progress: Arc<Progress>,
-}
-
-impl LogStore for Watched {
-    fn recover(&self, partition: PartitionId) -> Result<Recovered, StorageError> {
-        self.store.recover(partition)
-    }
-
-    fn write(&self, writes: Vec<LogWrite>) {
+fn with_watched_store(cluster: &Cluster, id: u64, progress: Arc<Progress>) -> NodeBuilder {
+    let record = Hook::Write(Box::new(move |writes| {
         let own = writes.iter().filter(|write| write.partition == P);
         for entry in own.flat_map(|write| &write.persist.entries) {
-            self.progress.written.store(entry.index.0, Ordering::Relaxed);
+            progress.written.store(entry.index.0, Ordering::Relaxed);
         }
-        self.store.write(writes);
-    }
-
-    fn read(
-        &self,
-        partition: PartitionId,
-        first: Index,
-        last: Index,
-        bytes_max: usize,
-    ) -> Result<Vec<Entry>, StorageError> {
-        self.store.read(partition, first, last, bytes_max)
-    }
-
-    fn compact(&self, partition: PartitionId, through: Position) {
-        self.store.compact(partition, through);
-    }
-}
-
-fn with_watched_store(cluster: &Cluster, id: u64, progress: Arc<Progress>) -> NodeBuilder {
-    let world = Env::memory(&cluster.network).unwrap();
-    cluster.builder_in(id, world.clone()).storage(move |identity, _| {
-        let opened = memory::open(&world, identity);
-        let store = Arc::clone(&opened.log);
-        let log = Arc::new(Watched { store, progress });
-        Ok(Opened { log, ..opened })
-    })
+    }));
+    hooked::builder(cluster, id, Env::memory(&cluster.network).unwrap(), record)
 }
 
 #[tokio::test]
@@ -156,41 +121,16 @@ async fn a_store_that_cannot_be_opened_is_no_start() {
     assert_eq!(started.err().unwrap().to_string(), error.to_string());
 }
 
-/// A store that panics on demand.
-struct Broken(Arc<dyn LogStore>, Arc<AtomicBool>);
-
-impl LogStore for Broken {
-    fn recover(&self, partition: PartitionId) -> Result<Recovered, StorageError> {
-        self.0.recover(partition)
-    }
-
-    fn write(&self, writes: Vec<LogWrite>) {
-        assert!(!self.1.load(Ordering::Relaxed), "a bug of the store");
-        self.0.write(writes);
-    }
-
-    fn read(&self, partition: PartitionId, first: Index, last: Index, max: usize) -> Result<Vec<Entry>, StorageError> {
-        self.0.read(partition, first, last, max)
-    }
-
-    fn compact(&self, partition: PartitionId, through: Position) {
-        self.0.compact(partition, through);
-    }
-}
-
 /// Symptom: the node went on without the partitions of one event loop, and looked healthy.
 #[tokio::test]
 async fn a_panic_between_the_turns_of_partitions_ends_the_node() {
     let mut cluster = Cluster::of(1);
     let breaks = Arc::new(AtomicBool::new(false));
     let (world, flag) = (Env::memory(&cluster.network).unwrap(), Arc::clone(&breaks));
-    let inside = world.clone();
-    let builder = cluster.builder_in(1, world).storage(move |identity, _| {
-        let opened = memory::open(&inside, identity);
-        let log = Arc::new(Broken(Arc::clone(&opened.log), flag));
-        Ok(Opened { log, ..opened })
-    });
-    let node = cluster.run(builder).await;
+    let bug = Hook::Write(Box::new(move |_| {
+        assert!(!flag.load(Ordering::Relaxed), "a bug of the store")
+    }));
+    let node = cluster.run(hooked::builder(&cluster, 1, world, bug)).await;
     cluster.leader().await;
     breaks.store(true, Ordering::Relaxed);
     assert!(node.replicate::<String>(P, text("x")).await.is_err());
