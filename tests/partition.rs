@@ -657,6 +657,21 @@ fn leadership_goes_back_by_itself_to_the_replica_that_is_preferred() {
     assert_eq!(replicas.leader(), 0);
 }
 
+/// Symptom: a node whose reads hung gave its leadership away, and got it back a second later.
+#[test]
+fn leadership_goes_back_only_when_the_preferred_node_is_no_longer_impaired() {
+    let mut replicas = replicas();
+    (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
+    replicas.elect(1);
+    for (impaired, leader) in [(NodeId(1), 1), (NodeId(3), 0)] {
+        for _ in 0..4 {
+            replicas.node(1).core.handle(Event::PeerImpaired(impaired));
+            replicas.pass(limits::BALANCE_TICKS / 2);
+        }
+        assert_eq!(replicas.leader(), leader, "while node {impaired} is impaired");
+    }
+}
+
 /// A leader that was to be removed handed over, and got its leadership back before the new leader was asked to remove
 /// it.
 #[test]

@@ -5,6 +5,7 @@
 //! time. Then it sends one frame to each peer. Therefore, the number of syncs, frames and wake-ups does not grow with
 //! the number of partitions. The loop awaits only its queue and never blocks.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::config::NodeConfig;
@@ -16,7 +17,7 @@ use crate::partition::mailbox::{Inbox, Letter};
 use crate::partition::sleepers::{Sleepers, Summary};
 use crate::raft::{Message, Persist, Position};
 use crate::storage::{Completion, LogWrite};
-use crate::types::{PartitionId, PersistId};
+use crate::types::{NodeId, PartitionId, PersistId};
 
 /// The maximum number of events in one iteration.
 const EVENTS_MAX: usize = 4096;
@@ -66,6 +67,8 @@ pub struct EventLoop {
     /// The partitions that get ticks.
     awake: Vec<usize>,
     sleepers: Sleepers,
+    /// The peers whose heartbeats since the last tick have said that they are impaired.
+    impaired: BTreeSet<NodeId>,
     shared: Shared,
 }
 
@@ -85,6 +88,7 @@ impl EventLoop {
             actors: actors.into_iter().map(Some).collect(),
             ready: Vec::new(),
             turns: Vec::new(),
+            impaired: BTreeSet::new(),
             shared,
         }
     }
@@ -141,6 +145,7 @@ impl EventLoop {
             }
             Letter::Tick { disk_hangs } => self.tick(disk_hangs),
             Letter::Heartbeat(from, heartbeat) => {
+                self.impaired.extend(heartbeat.is_impaired.then_some(from));
                 for (slot, event) in self.sleepers.receive(from, &heartbeat) {
                     self.push(slot, event);
                 }
@@ -150,7 +155,7 @@ impl EventLoop {
 
     /// Lets the partitions without work sleep, and passes a tick to the others.
     fn tick(&mut self, disk_hangs: bool) {
-        let fetch_hangs = self.shared.fetcher.hangs();
+        let (fetch_hangs, impaired) = (self.shared.fetcher.hangs(), std::mem::take(&mut self.impaired));
         for slot in std::mem::take(&mut self.awake) {
             let Some(actor) = &mut self.actors[slot] else { continue };
             if let Some(sleep) = actor.try_sleep() {
@@ -158,6 +163,9 @@ impl EventLoop {
                 self.sleepers.sleep(slot, &sleep);
             } else {
                 self.awake.push(slot);
+                for &peer in &impaired {
+                    self.push(slot, Event::PeerImpaired(peer));
+                }
                 self.push(slot, Event::Tick);
                 if fetch_hangs {
                     self.push(slot, Event::FetchHangs);

@@ -3,38 +3,15 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 
+use kapu::clock::{Clock as _, SystemClock};
 use kapu::env::{Env, TokioSpawn};
 use kapu::limits;
 use kapu::node::NodeFailure;
-use kapu::raft::{Entry, Position};
-use kapu::storage::{LogStore, LogWrite, Opened, Recovered, StorageError, memory};
-use kapu::types::{Index, NodeId, PartitionId};
+use kapu::storage::StorageError;
+use kapu::types::NodeId;
 
 use crate::bench_top::{Cluster, DEADLINE, P, eventually, status};
-
-type BeforeRead = Arc<dyn Fn() -> Result<(), StorageError> + Send + Sync>;
-
-/// A store that calls a function of the test before each read.
-struct Hooked(Arc<dyn LogStore>, BeforeRead);
-
-impl LogStore for Hooked {
-    fn recover(&self, partition: PartitionId) -> Result<Recovered, StorageError> {
-        self.0.recover(partition)
-    }
-
-    fn write(&self, writes: Vec<LogWrite>) {
-        self.0.write(writes);
-    }
-
-    fn read(&self, partition: PartitionId, first: Index, last: Index, max: usize) -> Result<Vec<Entry>, StorageError> {
-        (self.1)()?;
-        self.0.read(partition, first, last, max)
-    }
-
-    fn compact(&self, partition: PartitionId, through: Position) {
-        self.0.compact(partition, through);
-    }
-}
+use crate::hooked::{self, BeforeRead, Hook};
 
 /// Node 3 returns, and needs more entries than the others keep in memory. Node 1 leads, and calls
 /// `before_read`.
@@ -44,12 +21,9 @@ async fn with_returning_follower(before_read: BeforeRead) -> Cluster {
         spawn: Arc::new(TokioSpawn),
         ..Env::memory(&cluster.network).unwrap()
     };
-    let builder = cluster.builder_in(1, world.clone()).storage(move |identity, _| {
-        let opened = memory::open(&world, identity);
-        let log = Arc::new(Hooked(Arc::clone(&opened.log), before_read));
-        Ok(Opened { log, ..opened })
-    });
-    cluster.run(builder).await;
+    cluster
+        .run(hooked::builder(&cluster, 1, world, Hook::Read(before_read)))
+        .await;
     for id in 2..=3 {
         cluster.run(cluster.builder(id)).await;
     }
@@ -75,7 +49,7 @@ async fn with_blocked_read() -> (Cluster, mpsc::Sender<()>) {
     let (open, closed) = mpsc::channel();
     let (closed, has_begun) = (Mutex::new(closed), Arc::new(AtomicBool::new(false)));
     let begins = Arc::clone(&has_begun);
-    let cluster = with_returning_follower(Arc::new(move || {
+    let cluster = with_returning_follower(Box::new(move || {
         begins.store(true, Ordering::Relaxed);
         let waited = closed.lock().unwrap().recv_timeout(DEADLINE);
         assert_eq!(
@@ -110,7 +84,13 @@ async fn a_node_whose_read_hangs_says_so_and_lets_another_one_lead() {
     let last = status(&cluster.handle(1)).last;
     eventually(|| cluster.handle(1).status().waits_for.contains("its disk")).await;
     eventually(|| status(&cluster.handle(3)).applied > last).await;
+    // The cluster map prefers node 1, but the balance waits until its disk works.
+    let first = cluster.handle(1);
+    assert_eq!(first.map().placements[0].voters[0], first.id());
+    SystemClock.sleep(first.config().tick * 3 * limits::BALANCE_TICKS).await;
+    assert_ne!(first.leader(P), Some(first.id()));
     drop(open);
+    eventually(|| first.leader(P) == Some(first.id())).await;
     cluster.close().await;
 }
 
@@ -121,13 +101,13 @@ async fn a_read_that_fails_ends_the_leader() {
         reason: "broken".to_owned(),
     };
     let returned = error.clone();
-    let cluster = with_returning_follower(Arc::new(move || Err(returned.clone()))).await;
+    let cluster = with_returning_follower(Box::new(move || Err(returned.clone()))).await;
     assert_eq!(cluster.node(1).failed().await, NodeFailure::Storage(error));
 }
 
 #[tokio::test]
 async fn a_read_that_panics_ends_the_leader() {
-    let cluster = with_returning_follower(Arc::new(|| panic!("a bug of the store"))).await;
+    let cluster = with_returning_follower(Box::new(|| panic!("a bug of the store"))).await;
     let failure = cluster.node(1).failed().await;
     assert!(matches!(failure, NodeFailure::Panicked(_)), "{failure}");
 }

@@ -101,6 +101,14 @@ impl Core {
         }
     }
 
+    /// Restarts the interval until the next automatic transfer, if that would go to the impaired `node`. A node whose
+    /// reads hang looks like any other follower, but as the leader it could not send old entries.
+    pub(super) fn note_impaired(&mut self, node: NodeId) {
+        if self.following.placement().map(|placement| placement.voters[0]) == Some(node) {
+            self.balance.ticks = 0;
+        }
+    }
+
     /// The voter that should lead in place of this replica according to the map, if it is live. A leader that an
     /// operator has chosen stays until it loses the leadership.
     pub(super) fn next_leader(&self) -> Option<FollowerStatus> {
