@@ -102,9 +102,15 @@ fn low_replication(view: &ClusterView) -> Option<String> {
     ))
 }
 
-/// Names the nodes that reply to this program, but not to the leader of one of their partitions.
+/// Why `node` does not take part in its cluster, or not completely, if it has said so itself.
+pub fn own_reason(view: &ClusterView, node: NodeId) -> Option<&str> {
+    let status = view.statuses().find(|status| status.node_id == node)?;
+    Some(status.waits_for.as_str()).filter(|reason| !reason.is_empty())
+}
+
+/// Names the nodes that reply to this program, but not to the leader of one of their partitions, and do not say why.
 pub fn unreached_nodes(view: &ClusterView) -> Option<String> {
-    let is_up = |node: &NodeId| view.has_replied(*node);
+    let is_up = |node: &NodeId| view.has_replied(*node) && own_reason(view, *node).is_none();
     let (leader, nodes) = view.leaders().find_map(|(leader, replica)| {
         let silent = replica.followers.iter().filter(|follower| !follower.is_live);
         let nodes: Vec<_> = silent.map(|follower| follower.node).filter(is_up).collect();
@@ -291,6 +297,15 @@ mod tests {
             warning.starts_with("node 2, 4 runs, but does not reply to node 1"),
             "{warning}"
         );
+    }
+
+    /// Symptom: `kapu status` told the operator to check the firewalls of a node whose disk hung.
+    #[test]
+    fn a_node_that_knows_why_it_does_not_reply_gets_no_other_advice() {
+        let mut view = view_with_followers(500, 500);
+        view.nodes[1].state.as_mut().unwrap().waits_for = "its disk hangs".to_owned();
+        let warning = unreached_nodes(&view).unwrap();
+        assert!(warning.starts_with("node 4 runs"), "{warning}");
     }
 
     /// Symptom: `kapu status --check` passed just after a restart, while the node lacked 80,000 locks. The stop of the

@@ -325,6 +325,8 @@ struct NodeRow {
     leads: usize,
     /// Whether all leaders have recent messages from it.
     live: bool,
+    /// Why it does not take part in the cluster, or not completely, in its own words.
+    waits_for: Option<String>,
     /// Whether it is being removed.
     leaving: bool,
     draining: bool,
@@ -356,6 +358,9 @@ impl NodeRow {
     }
 
     fn state(&self) -> String {
+        if let Some(reason) = &self.waits_for {
+            return format!("up, but {reason}");
+        }
         match self.lacks {
             _ if !self.live => "no reply".to_owned(),
             Some(lacks @ 1..) if self.up_to_date => format!("up to date, except for {lacks} entries"),
@@ -413,7 +418,8 @@ impl NodeList {
                 (row.zone, row.moves, row.requests_per_s) = (info.zone.clone(), info.moves, info.load);
             }
         }
-        for row in rows.values_mut() {
+        for (node, row) in &mut rows {
+            row.waits_for = advice::own_reason(view, *node).map(str::to_owned);
             row.up_to_date = row.live && row.lacks.is_some_and(|lacks| lacks <= limits::CAUGHT_UP_ENTRIES_MAX);
         }
         Self {
@@ -421,9 +427,10 @@ impl NodeList {
         }
     }
 
-    /// What to do about the first voter that does not reply.
+    /// What to do about the first voter that does not reply, and does not say why.
     fn advice(&self) -> Option<String> {
-        let NodeRow { node, voter, .. } = self.nodes.iter().find(|row| row.voter > 0 && !row.live)?;
+        let is_missing = |row: &&NodeRow| row.voter > 0 && !row.live && row.waits_for.is_none();
+        let NodeRow { node, voter, .. } = self.nodes.iter().find(is_missing)?;
         Some(format!(
             "node {node} does not reply; missing replicas: {voter}. Restart it. If it is lost, other nodes take over after \
              --replace-after, or at once with `kapu node remove {node}`"

@@ -40,6 +40,7 @@ struct Member {
     /// The ticks since its last heartbeat that counts.
     silent_ticks: u32,
     /// Its heartbeats do not count before this tick, because one of its event loops has said that it is impaired.
+    /// Zero after a heartbeat that counts.
     impaired_until: u64,
     /// The tick of its last heartbeat of any kind, or at which it became known.
     heard_at: u64,
@@ -113,7 +114,10 @@ impl Directory {
                 }
                 member.impaired_until = tick + self.election_ticks;
             } else if tick >= member.impaired_until {
-                member.silent_ticks = 0;
+                if from == self.own && member.impaired_until > 0 {
+                    tracing::info!("the disk works again");
+                }
+                (member.silent_ticks, member.impaired_until) = (0, 0);
             }
         }
         for &said in led {

@@ -162,7 +162,7 @@ impl NodeHandle {
         let silent = gate.frames().unconfirmed();
         match gate.waits_for() {
             none if none.is_empty() && self.0.directory.own_disk_hangs() => {
-                "its disk does not complete writes or reads".to_owned()
+                "its disk does not complete writes or reads; see \"A disk hangs\" in OPERATIONS.md".to_owned()
             }
             none if none.is_empty() && !silent.is_empty() => {
                 format!("it {}", describe_unconfirmed(&silent, &config.peer_address))

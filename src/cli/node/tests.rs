@@ -79,6 +79,20 @@ fn the_list_names_a_dead_voter() {
     assert_eq!(list.advice(), None);
 }
 
+/// Symptom: a node whose writes hung was listed with "no reply" and the advice to restart it. If only its reads hung,
+/// it was "up to date".
+#[test]
+fn a_node_that_knows_what_is_wrong_with_it_is_listed_with_that_reason() {
+    let mut view = view();
+    view.nodes[1].state = Ok(status(2, &[]));
+    for node in &mut view.nodes[..2] {
+        node.state.as_mut().unwrap().waits_for = "its disk hangs".to_owned();
+    }
+    let list = NodeList::of(&view);
+    assert_eq!([0, 1].map(|at| list.nodes[at].state()), ["up, but its disk hangs"; 2]);
+    assert_eq!(list.advice(), None);
+}
+
 #[test]
 fn partitions_are_listed_with_their_members() {
     let expected = "\
