@@ -14,6 +14,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use tempfile::NamedTempFile;
 use tokio::net::lookup_host;
 
@@ -47,6 +50,9 @@ const MAP_CHECK_EVERY: Duration = Duration::from_millis(10);
 
 /// For each address, whether a rival was found there. One that does not reply any more may return.
 type Addresses = BTreeMap<String, bool>;
+
+/// An address with the status of its node, or the reason why there is none.
+type Answer = (String, Result<NodeStatus, CallError>);
 
 fn remembered(data_dir: &Path) -> Addresses {
     let text = fs::read_to_string(data_dir.join(OLD_NODES)).unwrap_or_default();
@@ -104,26 +110,28 @@ async fn is_member(map: &ClusterMap, address: &str) -> bool {
 }
 
 /// Requests the status at the valid addresses that do not lead to `own`. With --access and without TLS, this node would
-/// refuse its own request.
+/// refuse its own request. Each reply is added to `replies` at once, so the caller need not wait for the last one.
 async fn ask_others(
     client: &Client,
     addresses: BTreeSet<String>,
     own: &NodeConfig,
-) -> Vec<(String, Result<NodeStatus, CallError>)> {
+    resolve: impl AsyncFn(&str) -> BTreeSet<SocketAddr>,
+    replies: &mut Vec<Answer>,
+) {
     let peer = own.peer_listen.is_some().then_some(&own.peer_address);
     let own = Vec::from_iter(peer.into_iter().chain([&own.client_address]));
-    let (mut own_sockets, mut others) = (BTreeSet::new(), Vec::new());
-    for address in &own {
-        own_sockets.extend(resolve(address).await);
-    }
-    for address in addresses.into_iter().filter(|address| !own.contains(&address)) {
-        if client.at([&address]).is_ok() && resolve(&address).await.is_disjoint(&own_sockets) {
-            others.push(address);
-        }
-    }
-    match client.at(others) {
-        Ok(client) => client.administrator().status().await,
-        Err(_) => Vec::new(),
+    let own_sockets = join_all(own.iter().map(|address| resolve(address))).await;
+    let own_sockets = BTreeSet::from_iter(own_sockets.into_iter().flatten());
+    let ask = async |address: &String| match client.at([address]) {
+        Ok(client) if resolve(address).await.is_disjoint(&own_sockets) => client.administrator().status().await,
+        _ => Vec::new(),
+    };
+    let others = addresses.iter().filter(|address| !own.contains(address));
+    let mut asked = FuturesUnordered::from_iter(others.map(ask));
+    while let Some(reply) = asked.next().await {
+        replies.extend(reply);
+        // The messages must not depend on which node was faster.
+        replies.sort_by(|(one, _), (other, _)| one.cmp(other));
     }
 }
 
@@ -147,16 +155,14 @@ pub async fn check_before_listening(
         );
     }
     let client = Client::connect_with([&config.node.client_address], credentials.clone()).await?;
-    let replies = tokio::select! {
+    let mut replies = Vec::new();
+    tokio::select! {
         biased;
-        replies = ask_others(&client, known.keys().cloned().collect(), &config.node) => replies,
-        () = SystemClock.sleep(START_DELAY_MAX) => {
-            tracing::warn!(
-                "the search at the old addresses has not ended after {START_DELAY_MAX:?}; this node starts, and searches again"
-            );
-            return Ok(());
-        }
-    };
+        () = ask_others(&client, known.keys().cloned().collect(), &config.node, resolve, &mut replies) => {}
+        () = SystemClock.sleep(START_DELAY_MAX) => tracing::warn!(
+            "the search at the old addresses has not ended after {START_DELAY_MAX:?}; if this node starts, it searches again"
+        ),
+    }
     // `stored_cluster` reads the log, so it is called only if a possible rival has replied.
     if !replies.iter().any(|(_, reply)| may_be_rival(&home.cluster, reply)) {
         return Ok(());
@@ -219,7 +225,9 @@ async fn search(
         // The disk may be so old that it does not know the nodes that still run.
         let callers = node.foreign_callers();
         let addresses = BTreeSet::from_iter(known.keys().chain(&callers).cloned());
-        let (replies, status) = (ask_others(&client, addresses, config).await, node.status());
+        let mut replies = Vec::new();
+        ask_others(&client, addresses, config, resolve, &mut replies).await;
+        let status = node.status();
         let own = OwnCluster {
             name: &status.cluster,
             id: status.cluster_id,
@@ -328,6 +336,25 @@ mod tests {
         map.nodes.insert(NodeId(2), node("localhost:2"));
         assert!(is_member(&map, "127.0.0.1:2").await);
         assert!(!is_member(&map, "127.0.0.1:3").await);
+    }
+
+    /// Symptom: DNS did not reply for one old address, so the node started without asking the others.
+    #[tokio::test(start_paused = true)]
+    async fn a_name_that_does_not_resolve_delays_no_other_address() {
+        let resolve = async |address: &str| match address {
+            "0.example:1" => std::future::pending().await,
+            _ => BTreeSet::new(),
+        };
+        let (own, mut replies) = (NodeConfig::newcomer(NodeId(1), "127.0.0.1:2"), Vec::new());
+        let client = Client::connect(["127.0.0.1:3"]).await.unwrap();
+        let addresses = ["0.example:1", "127.0.0.1:1"].map(str::to_owned).into();
+        let search = ask_others(&client, addresses, &own, resolve, &mut replies);
+        tokio::select! {
+            biased;
+            () = search => panic!("the search has not waited for DNS"),
+            () = SystemClock.sleep(START_DELAY_MAX) => {}
+        }
+        assert!(matches!(&replies[..], [(address, Err(_))] if address == "127.0.0.1:1"));
     }
 
     /// Symptom: the node was restarted while its rival was down, and then stopped looking for it.
