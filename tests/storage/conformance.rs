@@ -1,6 +1,7 @@
 //! Runs the conformance suite with all stores.
 
 use std::sync::Arc;
+use std::thread::{self, ThreadId};
 
 use kapu::clock::BoxFuture;
 use kapu::config::LogEngine;
@@ -54,6 +55,41 @@ impl LogStore for SortingLog {
 #[should_panic(expected = "in the order in which they were given")]
 fn a_log_that_reorders_the_writes_of_one_call_does_not_conform() {
     let log = Arc::new(SortingLog::default());
+    conformance::log_store(&mut || Arc::clone(&log) as _);
+}
+
+/// A store that lets a compaction overtake each read of another thread, and then returns no entries and no error.
+struct HidingLog(MemoryLog, ThreadId);
+
+impl LogStore for HidingLog {
+    fn recover(&self, partition: PartitionId) -> Result<Recovered, StorageError> {
+        self.0.recover(partition)
+    }
+
+    fn write(&self, writes: Vec<LogWrite>) {
+        self.0.write(writes);
+    }
+
+    fn read(&self, partition: PartitionId, first: Index, last: Index, max: usize) -> Result<Vec<Entry>, StorageError> {
+        if thread::current().id() == self.1 {
+            return self.0.read(partition, first, last, max);
+        }
+        while self.recover(partition)?.log.base.index < first {
+            thread::yield_now();
+        }
+        Ok(Vec::new())
+    }
+
+    fn compact(&self, partition: PartitionId, through: Position) {
+        self.0.compact(partition, through);
+    }
+}
+
+/// With this store, a leader would end when a compaction overtakes a read for a follower.
+#[test]
+#[should_panic(expected = "beside a compaction has returned other entries")]
+fn a_log_that_hides_a_compaction_during_a_read_does_not_conform() {
+    let log = Arc::new(HidingLog(MemoryLog::default(), thread::current().id()));
     conformance::log_store(&mut || Arc::clone(&log) as _);
 }
 

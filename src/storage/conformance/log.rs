@@ -1,6 +1,8 @@
 //! The rules for log stores. Each rule uses its own partitions.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{TryRecvError, channel};
 
 use super::{Completions, PARTITIONS, at, bytes, wait_for};
 use crate::raft::{Entry, HardState, Persist, Position};
@@ -10,7 +12,7 @@ use crate::types::{Index, NodeId, PartitionId, PersistId, Term};
 type Rule = fn(&dyn LogStore, PartitionId, PartitionId);
 
 /// The rules, each for two empty partitions.
-const RULES: [Rule; 12] = [
+const RULES: [Rule; 13] = [
     an_empty_log_is_empty,
     writes_complete_in_order,
     the_writes_of_one_call_complete_in_order,
@@ -23,6 +25,7 @@ const RULES: [Rule; 12] = [
     a_reset_replaces_the_log,
     a_reset_goes_before_the_entries_of_its_write,
     partitions_do_not_mix,
+    reads_run_beside_writes_and_compactions,
 ];
 
 pub fn check(open: &mut dyn FnMut() -> Arc<dyn LogStore>) {
@@ -296,4 +299,46 @@ fn partitions_do_not_mix(store: &dyn LogStore, p: PartitionId, q: PartitionId) {
     append(store, q, vec![entry(1, 1, "of q")]);
     assert_eq!(read(store, p, 1, 1), [entry(1, 1, "of p")]);
     assert_eq!(read(store, q, 1, 1), [entry(1, 1, "of q")]);
+}
+
+/// One thread appends and compacts, and another one reads the oldest entries, as a leader does for a follower.
+fn reads_run_beside_writes_and_compactions(store: &dyn LogStore, p: PartitionId, _: PartitionId) {
+    const KEPT: u64 = 8;
+    const COMPACTIONS_MIN: u64 = 100;
+    let numbered = |index: u64| entry(1, index, &index.to_string().repeat(300));
+    append(store, p, (1..=KEPT).map(numbered).collect());
+    // It rises before the store learns of the compaction, and after the entries up to `base + KEPT` are written.
+    let base = &AtomicU64::new(0);
+    let read_oldest = || {
+        let first = base.load(Ordering::SeqCst) + 1;
+        let last = first + KEPT - 1;
+        match store.read(p, Index(first), Index(last), usize::MAX) {
+            Ok(entries) => assert!(
+                entries.into_iter().eq((first..=last).map(numbered)),
+                "a read of {first} to {last} beside a compaction has returned other entries"
+            ),
+            Err(error) => assert!(
+                base.load(Ordering::SeqCst) >= first,
+                "a read of {first} to {last} beside a write has failed, although these entries are in the log: {error}"
+            ),
+        }
+        first
+    };
+    let (stop, stopped) = channel::<()>();
+    std::thread::scope(|scope| {
+        // The thread also ends if the writer panics, which drops `stop`.
+        let _stop = stop;
+        let reader = scope.spawn(move || {
+            let end = read_oldest() + COMPACTIONS_MIN;
+            while read_oldest() < end && stopped.try_recv() == Err(TryRecvError::Empty) {}
+        });
+        for index in (1..).take_while(|_| !reader.is_finished()) {
+            append(store, p, vec![numbered(index + KEPT)]);
+            base.store(index, Ordering::SeqCst);
+            store.compact(p, at(1, index));
+        }
+        reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    });
+    // The last compaction is done before the content is compared.
+    append(store, p, vec![numbered(base.load(Ordering::SeqCst) + KEPT + 1)]);
 }
