@@ -300,6 +300,7 @@ impl Cluster {
             errors: sum.errors + one.errors,
             crashes_with_loss: sum.crashes_with_loss + one.crashes_with_loss,
             sectors_lost: sum.sectors_lost + one.sectors_lost,
+            hung_reads: sum.hung_reads + one.hung_reads,
         })
     }
 

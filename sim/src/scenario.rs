@@ -229,6 +229,7 @@ fn count(cluster: &Cluster, workload: &Workload, nemesis: &Nemesis) -> Counts {
         ("syncs_lost", disks.crashes_with_loss),
         ("sectors_lost", disks.sectors_lost),
         ("disk_errors", disks.errors),
+        ("hung_reads", disks.hung_reads),
         ("disks_found_corrupt", events.corrupt),
         ("disks_refused", events.refused),
         ("disks_mismatched", events.mismatched),

@@ -47,9 +47,13 @@ pub trait Disk: Send + Sync {
     /// # Errors
     /// If it cannot be opened, or if another process has it open ([`io::ErrorKind::WouldBlock`]).
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>>;
-    /// Awaited before each commit; twice if the commit stores facts. Also awaited before old entries are read for a
-    /// follower. The simulation uses it for the time that the disk needs. In production it returns immediately.
+    /// Awaited before each commit; twice if the commit stores facts. The simulation uses it for the time that the disk
+    /// needs. In production it returns immediately.
     fn pace(&self) -> BoxFuture<'_, ()>;
+    /// The same before old entries are read for a follower.
+    fn pace_read(&self) -> BoxFuture<'_, ()> {
+        self.pace()
+    }
     /// Awaited after each commit, before the completions are called. The simulation can delay it, like a sync that has
     /// written the data but does not return; in production it returns immediately.
     fn linger(&self) -> BoxFuture<'_, ()> {

@@ -37,6 +37,10 @@ impl Disk for TimedDisk {
         self.disk.pace()
     }
 
+    fn pace_read(&self) -> BoxFuture<'_, ()> {
+        self.disk.pace_read()
+    }
+
     fn linger(&self) -> BoxFuture<'_, ()> {
         self.disk.linger()
     }

@@ -61,7 +61,7 @@ impl Fetcher {
             let mut portion = Portion::FIRST;
             while let Some((partition, fetch, mailbox)) = fetches.recv().await {
                 reading.set(true);
-                disk.pace().await;
+                disk.pace_read().await;
                 let Some(log) = log.upgrade() else { return };
                 let _watch = PanicWatch(partition, Arc::clone(&on_failure));
                 let last = fetch.last.min(Index(fetch.first.0 + portion.0 - 1));

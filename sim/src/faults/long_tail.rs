@@ -40,32 +40,32 @@ impl LongTail {
 
     /// Lets the leader `old` of `term` and its successor append different entries.
     async fn diverge(&self, cluster: &Cluster, old: u64, term: u64) {
-        self.append(cluster, old, OLD_ENTRIES).await;
+        append(cluster, self.partition, old, OLD_ENTRIES).await;
         let successor = || leader(cluster, self.partition).filter(|(_, later)| *later > term);
         wait_until(ELECTION_MAX, || successor().is_some()).await;
         if let Some((new, _)) = successor() {
-            self.append(cluster, new, NEW_ENTRIES).await;
+            append(cluster, self.partition, new, NEW_ENTRIES).await;
             // The followers save their rows, and compact their logs.
             true_sleep(cluster.detection_time()).await;
             cluster.transfer(self.partition).await;
         }
     }
+}
 
-    /// Lets `node` append entries that change nothing.
-    async fn append(&self, cluster: &Cluster, node: u64, entries: u32) {
-        let Some(handle) = cluster.handle(node) else { return };
-        let mut names = (0..).map(|number| Resource::new(&format!("unused/{number}")).expect("it is short"));
-        let resource = names.find(|name| name.partition(handle.partitions()).0 == self.partition);
-        let unlock = Request::Command(Command::Unlock {
-            resource: resource.expect("each partition has names"),
-            owner: Owner::new(b"nobody").expect("it is short"),
-            hold: HoldId::Any,
-        });
-        let handle = LockHandle::new(handle);
-        for _ in 0..entries {
-            handle.submit(unlock.clone(), ELECTION_MAX, Box::new(drop));
-            true_sleep(PACE).await;
-        }
+/// Lets `node` append entries that change nothing.
+pub(super) async fn append(cluster: &Cluster, partition: u32, node: u64, entries: u32) {
+    let Some(handle) = cluster.handle(node) else { return };
+    let mut names = (0..).map(|number| Resource::new(&format!("unused/{number}")).expect("it is short"));
+    let resource = names.find(|name| name.partition(handle.partitions()).0 == partition);
+    let unlock = Request::Command(Command::Unlock {
+        resource: resource.expect("each partition has names"),
+        owner: Owner::new(b"nobody").expect("it is short"),
+        hold: HoldId::Any,
+    });
+    let handle = LockHandle::new(handle);
+    for _ in 0..entries {
+        handle.submit(unlock.clone(), ELECTION_MAX, Box::new(drop));
+        true_sleep(PACE).await;
     }
 }
 

@@ -31,6 +31,7 @@ mod relocate;
 mod restart;
 mod roll_back;
 mod rot;
+mod stall_reads;
 mod swap;
 mod transfer;
 mod wipe;
@@ -105,4 +106,5 @@ faults! {
     "backup" Backup in backup: Common,
     "long_tail" LongTail in long_tail: Once,
     "remove_with_hung_disks" RemoveWithHungDisks in leave: Once,
+    "stall_reads" StallReads in stall_reads: Once,
 }

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use kapu::clock::BoxFuture;
 use kapu::env::{Disk, DiskFile};
+use kapu::limits;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
@@ -43,6 +44,8 @@ pub struct DiskFaults {
     pub slow_by: Duration,
     /// Syncs block before they write.
     pub is_stalled: bool,
+    /// Reads of old entries for followers block, while syncs work.
+    pub reads_stall: bool,
     /// Syncs write and then block.
     pub blocks_after_sync: bool,
     /// Writes fail because the disk is full.
@@ -62,6 +65,8 @@ pub struct Done {
     pub crashes_with_loss: u64,
     /// Sectors that were lost in crashes.
     pub sectors_lost: u64,
+    /// Reads that were blocked for so long that they count as hung.
+    pub hung_reads: u64,
 }
 
 /// A copy of the durable content of a disk.
@@ -290,6 +295,18 @@ impl Disk for SimDisk {
                 }
                 true_sleep(STALL_LOOK).await;
             }
+        })
+    }
+
+    fn pace_read(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut waited = Duration::ZERO;
+            while self.alive().is_ok_and(|state| state.faults.reads_stall) {
+                true_sleep(STALL_LOOK).await;
+                waited += STALL_LOOK;
+            }
+            self.disk_state.lock().done.hung_reads += u64::from(waited > limits::FETCH_TIME_MAX);
+            self.pace().await;
         })
     }
 
