@@ -14,9 +14,6 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::future::join_all;
-use futures_util::stream::FuturesUnordered;
 use tempfile::NamedTempFile;
 use tokio::net::lookup_host;
 
@@ -42,17 +39,12 @@ const OLD_NODES: &str = "old-nodes";
 /// Marks a line of that file: a rival was found at this address.
 const FOUND: &str = " found";
 const IF_BOTH_GRANTED: &str = "If both have granted locks, see \"Two clusters have run\" in OPERATIONS.md";
-/// How long the search may delay a start, for example if DNS does not reply. [`watch`] then asks again.
-const START_DELAY_MAX: Duration = Duration::from_secs(5);
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 const CALLERS_CHECK_EVERY: Duration = Duration::from_millis(100);
 const MAP_CHECK_EVERY: Duration = Duration::from_millis(10);
 
 /// For each address, whether a rival was found there. One that does not reply any more may return.
 type Addresses = BTreeMap<String, bool>;
-
-/// An address with the status of its node, or the reason why there is none.
-type Answer = (String, Result<NodeStatus, CallError>);
 
 fn remembered(data_dir: &Path) -> Addresses {
     let text = fs::read_to_string(data_dir.join(OLD_NODES)).unwrap_or_default();
@@ -109,29 +101,31 @@ async fn is_member(map: &ClusterMap, address: &str) -> bool {
     false
 }
 
-/// Requests the status at the valid addresses that do not lead to `own`. With --access and without TLS, this node would
-/// refuse its own request. Each reply is added to `replies` at once, so the caller need not wait for the last one.
-async fn ask_others(
+fn own_addresses(config: &NodeConfig) -> BTreeSet<String> {
+    let peer = config.peer_listen.is_some().then_some(&config.peer_address);
+    peer.into_iter().chain([&config.client_address]).cloned().collect()
+}
+
+/// Whether `address` is another name for one of `own`.
+async fn is_alias(own: &BTreeSet<String>, address: &str) -> bool {
+    let sockets = resolve(address).await;
+    for own in own {
+        if !resolve(own).await.is_disjoint(&sockets) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Requests the status at all valid addresses at the same time, each within its own timeout. No name is resolved before
+/// that, so slow DNS hides no rival whose address works.
+async fn ask(
     client: &Client,
-    addresses: BTreeSet<String>,
-    own: &NodeConfig,
-    resolve: impl AsyncFn(&str) -> BTreeSet<SocketAddr>,
-    replies: &mut Vec<Answer>,
-) {
-    let peer = own.peer_listen.is_some().then_some(&own.peer_address);
-    let own = Vec::from_iter(peer.into_iter().chain([&own.client_address]));
-    let own_sockets = join_all(own.iter().map(|address| resolve(address))).await;
-    let own_sockets = BTreeSet::from_iter(own_sockets.into_iter().flatten());
-    let ask = async |address: &String| match client.at([address]) {
-        Ok(client) if resolve(address).await.is_disjoint(&own_sockets) => client.administrator().status().await,
-        _ => Vec::new(),
-    };
-    let others = addresses.iter().filter(|address| !own.contains(address));
-    let mut asked = FuturesUnordered::from_iter(others.map(ask));
-    while let Some(reply) = asked.next().await {
-        replies.extend(reply);
-        // The messages must not depend on which node was faster.
-        replies.sort_by(|(one, _), (other, _)| one.cmp(other));
+    addresses: impl Iterator<Item = &String>,
+) -> Vec<(String, Result<NodeStatus, CallError>)> {
+    match client.at(addresses.filter(|address| client.at([*address]).is_ok())) {
+        Ok(client) => client.administrator().status().await,
+        Err(_) => Vec::new(),
     }
 }
 
@@ -155,14 +149,12 @@ pub async fn check_before_listening(
         );
     }
     let client = Client::connect_with([&config.node.client_address], credentials.clone()).await?;
-    let mut replies = Vec::new();
-    tokio::select! {
-        biased;
-        () = ask_others(&client, known.keys().cloned().collect(), &config.node, resolve, &mut replies) => {}
-        () = SystemClock.sleep(START_DELAY_MAX) => tracing::warn!(
-            "the search at the old addresses has not ended after {START_DELAY_MAX:?}; if this node starts, it searches again"
-        ),
-    }
+    let own_addresses = own_addresses(&config.node);
+    let replies = ask(
+        &client,
+        known.keys().filter(|address| !own_addresses.contains(*address)),
+    )
+    .await;
     // `stored_cluster` reads the log, so it is called only if a possible rival has replied.
     if !replies.iter().any(|(_, reply)| may_be_rival(&home.cluster, reply)) {
         return Ok(());
@@ -221,13 +213,12 @@ async fn search(
     while Some(node.map().cluster) != node.cluster() {
         SystemClock.sleep(MAP_CHECK_EVERY).await;
     }
+    let mut own_addresses = own_addresses(config);
     for round in 0_u64.. {
         // The disk may be so old that it does not know the nodes that still run.
         let callers = node.foreign_callers();
         let addresses = BTreeSet::from_iter(known.keys().chain(&callers).cloned());
-        let mut replies = Vec::new();
-        ask_others(&client, addresses, config, resolve, &mut replies).await;
-        let status = node.status();
+        let (replies, status) = (ask(&client, addresses.difference(&own_addresses)).await, node.status());
         let own = OwnCluster {
             name: &status.cluster,
             id: status.cluster_id,
@@ -239,6 +230,11 @@ async fn search(
             let Some((rival, may_grant)) = rival_of(&own, reply) else {
                 continue;
             };
+            // This node may have refused its own request: at its peer port, or with --access and without TLS.
+            if reply.is_err() && is_alias(&own_addresses, address).await {
+                own_addresses.insert(address.clone());
+                continue;
+            }
             if is_member(&map, address).await {
                 continue;
             }
@@ -338,23 +334,11 @@ mod tests {
         assert!(!is_member(&map, "127.0.0.1:3").await);
     }
 
-    /// Symptom: DNS did not reply for one old address, so the node started without asking the others.
-    #[tokio::test(start_paused = true)]
-    async fn a_name_that_does_not_resolve_delays_no_other_address() {
-        let resolve = async |address: &str| match address {
-            "0.example:1" => std::future::pending().await,
-            _ => BTreeSet::new(),
-        };
-        let (own, mut replies) = (NodeConfig::newcomer(NodeId(1), "127.0.0.1:2"), Vec::new());
-        let client = Client::connect(["127.0.0.1:3"]).await.unwrap();
-        let addresses = ["0.example:1", "127.0.0.1:1"].map(str::to_owned).into();
-        let search = ask_others(&client, addresses, &own, resolve, &mut replies);
-        tokio::select! {
-            biased;
-            () = search => panic!("the search has not waited for DNS"),
-            () = SystemClock.sleep(START_DELAY_MAX) => {}
-        }
-        assert!(matches!(&replies[..], [(address, Err(_))] if address == "127.0.0.1:1"));
+    #[tokio::test]
+    async fn this_node_is_recognized_under_any_name() {
+        let own = BTreeSet::from(["localhost:1".to_owned(), "localhost:2".to_owned()]);
+        assert!(is_alias(&own, "127.0.0.1:2").await);
+        assert!(!is_alias(&own, "127.0.0.1:3").await);
     }
 
     /// Symptom: the node was restarted while its rival was down, and then stopped looking for it.
