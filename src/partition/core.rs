@@ -232,7 +232,7 @@ impl Core {
             Event::Wake { checks_peers: true } => self.stay_awake(),
             Event::DiskHangs => self.raft.probe_disks(),
             Event::NodeHeartbeat(from, said) => self.raft.handle_node_heartbeat(from, said.commit, said.compact),
-            Event::PeerImpaired(node) => self.note_impaired(node),
+            Event::PeerImpaired(node) => self.raft.note_impaired(node),
             Event::Message(message) => self.step(message),
             Event::Persisted(id) => self.raft.persisted(id),
             Event::Fetched { fetch, read } => {

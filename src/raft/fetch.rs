@@ -12,9 +12,9 @@ use crate::raft::message::Entry;
 use crate::raft::replica::{Raft, RoleState};
 use crate::types::{Index, NodeId, Term};
 
-/// While a fetch hangs, a leader tries a transfer once in this number of election timeouts. The disk of the next leader
-/// may hang too, and the two must still serve requests.
-const HUNG_TIMEOUTS: u32 = 4;
+/// While a fetch hangs: the election timeouts before a transfer, and between two of them. The reads of the next leader
+/// may hang too. Without this pause, the two would pass the leadership back and forth, and serve no requests.
+const TRANSFER_PAUSE_TIMEOUTS: u32 = 4;
 
 /// A request to read durable entries for a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,7 +89,7 @@ impl Raft {
     /// Handles a tick while a fetch of this node hangs. If a follower needs the disk of this leader, the leadership
     /// goes to a voter that has those entries.
     pub fn tick_hung_fetch(&mut self) {
-        let interval = HUNG_TIMEOUTS * self.config.election_ticks;
+        let interval = TRANSFER_PAUSE_TIMEOUTS * self.config.election_ticks;
         let RoleState::Leader(leader) = &mut self.role else {
             return;
         };
@@ -101,7 +101,7 @@ impl Raft {
         }
     }
 
-    /// The best voter among the live followers that do not need the disk; `None` if no live follower needs it.
+    /// If a live follower waits for this disk: the healthy voter with the most entries that does not wait for it.
     fn successor_for_hung_fetch(&self) -> Option<NodeId> {
         let RoleState::Leader(leader) = &self.role else {
             return None;
@@ -114,7 +114,7 @@ impl Raft {
             live.partition(|(_, progress)| progress.next() < self.log.first_in_memory());
         let voters = others
             .into_iter()
-            .filter(|(node, _)| self.membership().has_vote(**node));
+            .filter(|(node, _)| self.membership().has_vote(**node) && !self.is_impaired(**node));
         let (best, _) = voters.max_by_key(|(_, progress)| progress.matched())?;
         (!waiting.is_empty()).then_some(*best)
     }

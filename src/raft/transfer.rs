@@ -33,8 +33,9 @@ impl Transfer {
 }
 
 impl Raft {
-    /// Starts a transfer to the best voter, by priority and then by progress. Returns that voter, or `None` if this
-    /// replica is not the leader, if a transfer is in progress, or if no live voter has replied to this leader.
+    /// Starts a transfer to the best voter: one that is not impaired, then by priority and by progress. Returns that
+    /// voter, or `None` if this replica is not the leader, if a transfer is in progress, or if no live voter has
+    /// replied to this leader.
     pub fn transfer_leader(&mut self) -> Option<NodeId> {
         let to = self.best_successor()?;
         self.begin_transfer(to, false).then_some(to)
@@ -59,6 +60,28 @@ impl Raft {
         matches!(&self.role, RoleState::Leader(leader) if leader.transfer.is_some())
     }
 
+    /// Records that a heartbeat has reported `node` as impaired. A follower whose reads hang looks like any other, but
+    /// as the leader it could not send old entries. Several heartbeats arrive in an election timeout.
+    pub fn note_impaired(&mut self, node: NodeId) {
+        if let RoleState::Leader(leader) = &mut self.role
+            && let Some(progress) = leader.progress.get_mut(&node)
+        {
+            progress.impaired_ticks = self.config.election_ticks;
+        }
+    }
+
+    /// Whether this replica leads, and `node` was reported as impaired within the last election timeout.
+    #[must_use]
+    pub fn is_impaired(&self, node: NodeId) -> bool {
+        let RoleState::Leader(leader) = &self.role else {
+            return false;
+        };
+        leader
+            .progress
+            .get(&node)
+            .is_some_and(|progress| progress.impaired_ticks > 0)
+    }
+
     fn best_successor(&self) -> Option<NodeId> {
         let RoleState::Leader(leader) = &self.role else {
             return None;
@@ -67,7 +90,13 @@ impl Raft {
             let voter = self.membership().members().get(node).filter(|member| member.is_voter)?;
             let has_replied = progress.active || progress.matched().0 > 0;
             let is_live = has_replied && self.live_follower(*node).is_some();
-            is_live.then_some((progress.active, voter.priority, progress.matched(), *node))
+            is_live.then_some((
+                !self.is_impaired(*node),
+                progress.active,
+                voter.priority,
+                progress.matched(),
+                *node,
+            ))
         };
         let (.., best) = leader.progress.iter().filter_map(rank).max()?;
         Some(best)

@@ -77,6 +77,24 @@ fn a_leader_whose_fetch_hangs_leaves_only_if_a_follower_needs_its_disk() {
     lab.agree();
 }
 
+/// Symptom: two of five nodes had hung reads, and passed the leadership to each other, never to a healthy voter.
+#[test]
+fn a_leader_whose_fetch_hangs_chooses_no_impaired_voter() {
+    let (mut lab, leader, fetch) = fetching(1, 0);
+    let other = lab
+        .ids()
+        .into_iter()
+        .find(|id| ![leader, fetch.to].contains(id))
+        .unwrap();
+    for _ in 0..12 * ELECTION_TICKS {
+        lab.cluster.event(leader, |raft| raft.note_impaired(other));
+        lab.cluster.event(leader, Raft::tick_hung_fetch);
+        lab.tick();
+    }
+    assert_eq!(lab.term(leader), fetch.term);
+    assert_eq!(hang(&mut lab, &[leader], 6), 1, "the voter is no longer impaired");
+}
+
 #[test]
 fn two_voters_whose_fetches_hang_change_the_leader_rarely() {
     let (mut lab, ..) = fetching(1, 0);

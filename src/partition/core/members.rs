@@ -57,7 +57,7 @@ impl Core {
         let is_voter = |node| staying.contains(&node) && self.raft.membership().standing(node) == Some(Standing::Voter);
         let followers = self.raft.follower_statuses().into_iter();
         let ready = followers.filter(|follower| may_begin && is_voter(follower.node) && self.is_close(follower));
-        let successor = ready.max_by_key(|follower| follower.matched);
+        let successor = ready.max_by_key(|follower| (!self.raft.is_impaired(follower.node), follower.matched));
         successor.is_some_and(|successor| self.raft.transfer_leader_to(successor.node))
     }
 
@@ -101,14 +101,6 @@ impl Core {
         }
     }
 
-    /// Restarts the interval until the next automatic transfer, if that would go to the impaired `node`. A node whose
-    /// reads hang looks like any other follower, but as the leader it could not send old entries.
-    pub(super) fn note_impaired(&mut self, node: NodeId) {
-        if self.following.placement().map(|placement| placement.voters[0]) == Some(node) {
-            self.balance.ticks = 0;
-        }
-    }
-
     /// The voter that should lead in place of this replica according to the map, if it is live. A leader that an
     /// operator has chosen stays until it loses the leadership.
     pub(super) fn next_leader(&self) -> Option<FollowerStatus> {
@@ -120,7 +112,8 @@ impl Core {
         self.raft.live_follower(placement.voters[0])
     }
 
-    /// Transfers the leadership to [`Core::next_leader`] at intervals, if that replica is up to date.
+    /// Transfers the leadership to [`Core::next_leader`] at intervals, if that replica is up to date and not
+    /// impaired. Until then, this leader stays awake.
     pub(super) fn balance(&mut self) {
         let next = self.next_leader();
         let balance = &mut self.balance;
@@ -129,7 +122,8 @@ impl Core {
             return;
         };
         balance.ticks = 0;
-        let may_begin = self.is_close(&next) && !self.raft.change_is_under_way() && !self.raft.disk_is_slow();
+        let is_fit = self.is_close(&next) && !self.raft.is_impaired(next.node);
+        let may_begin = is_fit && !self.raft.change_is_under_way() && !self.raft.disk_is_slow();
         if may_begin && self.raft.transfer_leader_to(next.node) {
             let backoff = limits::BALANCE_TICKS.max(2 * self.balance.backoff);
             self.balance.backoff = backoff.min(limits::BALANCE_TICKS_MAX);
