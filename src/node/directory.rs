@@ -33,6 +33,8 @@ struct State {
     /// By partition.
     claims: Vec<Claim>,
     members: BTreeMap<NodeId, Member>,
+    /// Before this tick, the writes of this node count as hung.
+    writes_hang_until: u64,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -64,6 +66,7 @@ impl Directory {
             tick: 0,
             claims: vec![Claim::default(); config.partitions as usize + 1],
             members: BTreeMap::new(),
+            writes_hang_until: 0,
         };
         Self {
             own: config.node_id,
@@ -190,6 +193,18 @@ impl Directory {
         let state = self.lock();
         let member = state.members.get(&self.own);
         member.is_some_and(|member| state.tick < member.impaired_until)
+    }
+
+    /// Records that an event loop of this node has found a hung write.
+    pub fn record_hung_write(&self) {
+        let mut state = self.lock();
+        state.writes_hang_until = state.tick + self.election_ticks;
+    }
+
+    /// Whether that has happened recently. Unlike [`Directory::own_disk_hangs`], this ignores hung reads.
+    pub fn own_writes_hang(&self) -> bool {
+        let state = self.lock();
+        state.tick < state.writes_hang_until
     }
 
     /// Whether this node has known a member for such a short time that its silence says nothing.

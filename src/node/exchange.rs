@@ -38,8 +38,8 @@ impl Exchange {
 
     pub fn tick(&self) {
         self.directory.tick();
-        let disk_hangs = self.directory.own_disk_hangs();
-        self.loops.iter().for_each(|event_loop| event_loop.tick(disk_hangs));
+        let writes_hang = self.directory.own_writes_hang();
+        self.loops.iter().for_each(|event_loop| event_loop.tick(writes_hang));
     }
 
     /// Passes a new map on. Only partitions with a new placement wake.
@@ -87,11 +87,16 @@ impl Outbound for Exchange {
     fn send_heartbeats(
         &self,
         Heartbeats {
-            disk_hangs,
+            writes_hang,
+            read_hangs,
             led,
             mut followed,
         }: Heartbeats,
     ) {
+        if writes_hang {
+            self.directory.record_hung_write();
+        }
+        let disk_hangs = writes_hang || read_hangs;
         self.directory.record(self.own, &led, disk_hangs);
         let moved = self.roster.next_moved(|node| self.directory.hears(node));
         let message = |to| {

@@ -230,7 +230,7 @@ impl Core {
             Event::Tick => self.tick(),
             Event::Save => self.is_save_due = true,
             Event::Wake { checks_peers: true } => self.stay_awake(),
-            Event::DiskHangs => self.raft.probe_disks(),
+            Event::WritesHang => self.raft.probe_disks(),
             Event::NodeHeartbeat(from, said) => self.raft.handle_node_heartbeat(from, said.commit, said.compact),
             Event::PeerImpaired(node) => self.raft.note_impaired(node),
             Event::Message(message) => self.step(message),

@@ -25,8 +25,8 @@ pub enum Event {
         /// Whether a peer has failed or returned.
         checks_peers: bool,
     },
-    /// Another partition has found that the disk hangs, while this one sleeps as a leader.
-    DiskHangs,
+    /// Another partition has found that writes hang, while this one sleeps as a leader.
+    WritesHang,
     /// The part of this node's heartbeat that is about this partition.
     NodeHeartbeat(NodeId, Leadership),
     /// A heartbeat since the last tick has said that this peer is impaired. Sleeping replicas do not get it.

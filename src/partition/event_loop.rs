@@ -143,7 +143,7 @@ impl EventLoop {
                     self.push(slot, Event::Persisted(id));
                 }
             }
-            Letter::Tick { disk_hangs } => self.tick(disk_hangs),
+            Letter::Tick { writes_hang } => self.tick(writes_hang),
             Letter::Heartbeat(from, heartbeat) => {
                 self.impaired.extend(heartbeat.is_impaired.then_some(from));
                 for (slot, event) in self.sleepers.receive(from, &heartbeat) {
@@ -154,7 +154,7 @@ impl EventLoop {
     }
 
     /// Lets the partitions without work sleep, and passes a tick to the others.
-    fn tick(&mut self, disk_hangs: bool) {
+    fn tick(&mut self, writes_hang: bool) {
         let (fetch_hangs, impaired) = (self.shared.fetcher.hangs(), std::mem::take(&mut self.impaired));
         for slot in std::mem::take(&mut self.awake) {
             let Some(actor) = &mut self.actors[slot] else { continue };
@@ -172,10 +172,10 @@ impl EventLoop {
                 }
             }
         }
-        let (events, heartbeats) = self.sleepers.tick(self.shared.clock.now_with_suspend(), disk_hangs);
+        let (events, heartbeats) = self.sleepers.tick(self.shared.clock.now_with_suspend(), writes_hang);
         events.into_iter().for_each(|(slot, event)| self.push(slot, event));
         if let Some(mut heartbeats) = heartbeats {
-            heartbeats.disk_hangs |= fetch_hangs;
+            heartbeats.read_hangs = fetch_hangs;
             self.shared.outbound.send_heartbeats(heartbeats);
         }
     }

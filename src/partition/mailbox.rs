@@ -51,7 +51,7 @@ pub enum Letter {
     /// A tick of the clock, for all partitions of the loop.
     Tick {
         /// Whether any loop of the node has found that the disk hangs.
-        disk_hangs: bool,
+        writes_hang: bool,
     },
     /// A heartbeat of another node, for all partitions of the loop.
     Heartbeat(NodeId, Arc<NodeHeartbeat>),
@@ -156,10 +156,10 @@ impl LoopSender {
     }
 
     /// Sends a tick, unless one is already waiting.
-    pub fn tick(&self, disk_hangs: bool) {
+    pub fn tick(&self, writes_hang: bool) {
         if !self.waiting.tick.swap(true, Ordering::Relaxed) {
             // An error means that the loop has ended.
-            let _ = self.letters.send(Letter::Tick { disk_hangs });
+            let _ = self.letters.send(Letter::Tick { writes_hang });
         }
     }
 }

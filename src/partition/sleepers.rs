@@ -32,8 +32,8 @@ pub struct Summary {
     pub follows: Option<NodeId>,
     /// As [`crate::raft::Raft::has_state`].
     pub has_state: bool,
-    /// As [`crate::raft::Raft::disk_hangs`].
-    pub disk_hangs: bool,
+    /// As [`crate::raft::Raft::writes_hang`].
+    pub writes_hang: bool,
     /// Whether its rows are saved.
     pub is_saved: bool,
 }
@@ -48,8 +48,10 @@ pub struct Sleep {
 
 /// The node heartbeats of one event loop.
 pub struct Heartbeats {
-    /// Whether any replica of the loop has found that the disk hangs.
-    pub disk_hangs: bool,
+    /// Whether any replica of the loop has found that writes hang.
+    pub writes_hang: bool,
+    /// Whether a read for a follower hangs. The event loop sets this.
+    pub read_hangs: bool,
     /// For all nodes.
     pub led: Arc<[Leadership]>,
     /// For each leader.
@@ -170,7 +172,7 @@ impl Sleepers {
     }
 
     /// Handles a tick at the monotonic time `now`. Returns events for replicas, and the heartbeats if they are due.
-    pub fn tick(&mut self, now: Duration, disk_hangs: bool) -> (Vec<(usize, Event)>, Option<Heartbeats>) {
+    pub fn tick(&mut self, now: Duration, writes_hang: bool) -> (Vec<(usize, Event)>, Option<Heartbeats>) {
         self.tick += 1;
         let mut events = Vec::new();
         if now >= self.first_alarm {
@@ -191,7 +193,7 @@ impl Sleepers {
             return (events, None);
         }
         self.check_peers(&mut events);
-        if disk_hangs {
+        if writes_hang {
             self.wake_leaders(&mut events);
         }
         (events, Some(self.heartbeats()))
@@ -233,7 +235,7 @@ impl Sleepers {
         events.extend(
             leaders
                 .take(limits::WAKES_MAX)
-                .map(|(slot, _)| (slot, Event::DiskHangs)),
+                .map(|(slot, _)| (slot, Event::WritesHang)),
         );
     }
 
@@ -252,7 +254,8 @@ impl Sleepers {
             }
         }
         Heartbeats {
-            disk_hangs: self.replicas.iter().any(|replica| replica.summary.disk_hangs),
+            writes_hang: self.replicas.iter().any(|replica| replica.summary.writes_hang),
+            read_hangs: false,
             led: led.into(),
             followed,
         }

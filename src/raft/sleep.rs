@@ -120,7 +120,7 @@ impl Raft {
 
     /// Whether a write has been in progress for the longest election timeout.
     #[must_use]
-    pub const fn disk_hangs(&self) -> bool {
+    pub const fn writes_hang(&self) -> bool {
         self.election_timeout.write_hangs()
     }
 }

@@ -8,7 +8,7 @@ use kapu::env::{Env, TokioSpawn};
 use kapu::limits;
 use kapu::node::NodeFailure;
 use kapu::storage::StorageError;
-use kapu::types::NodeId;
+use kapu::types::{NodeId, PartitionId};
 
 use crate::bench_top::{Cluster, DEADLINE, P, eventually, status};
 use crate::hooked::{self, BeforeRead, Hook};
@@ -91,6 +91,25 @@ async fn a_node_whose_read_hangs_says_so_and_lets_another_one_lead() {
     assert_ne!(first.leader(P), Some(first.id()));
     drop(open);
     eventually(|| first.leader(P) == Some(first.id())).await;
+    cluster.close().await;
+}
+
+/// Symptom: each idle leader of the node wrote ten entries a second, for as long as the read hung.
+/// Cause: these writes should show whether writes hang, but they succeeded, so they were repeated.
+#[tokio::test]
+async fn a_hung_read_causes_no_writes_in_idle_partitions() {
+    let (cluster, open) = with_blocked_read().await;
+    let (first, system) = (cluster.handle(1), PartitionId::system(1));
+    let administrator = cluster.administrator();
+    administrator.transfer_leader(system, Some(first.id())).await.unwrap();
+    eventually(|| first.status().waits_for.contains("its disk")).await;
+    let last = || first.status().system.unwrap().last.0;
+    let before = last();
+    SystemClock
+        .sleep(first.config().tick * 5 * first.config().election_ticks)
+        .await;
+    assert!(last() < before + 5, "from {before} to {}", last());
+    drop(open);
     cluster.close().await;
 }
 

@@ -71,7 +71,7 @@ impl Core {
             serves: self.raft.may_serve(),
             follows: self.raft.leader().filter(|leader| *leader != self.raft.id()),
             has_state: self.raft.has_state(),
-            disk_hangs: self.raft.disk_hangs(),
+            writes_hang: self.raft.writes_hang(),
             is_saved: self.applied == self.saved.applied,
         }
     }

@@ -90,5 +90,5 @@ fn a_hung_disk_wakes_the_leaders() {
     let mut sleepers = asleep(3, None);
     sleepers.replicas[2].summary.serves = true;
     let events = (0..5).flat_map(|_| sleepers.tick(Duration::ZERO, true).0);
-    assert!(matches!(Vec::from_iter(events)[..], [(2, Event::DiskHangs)]));
+    assert!(matches!(Vec::from_iter(events)[..], [(2, Event::WritesHang)]));
 }
