@@ -109,6 +109,12 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
+    /// The text of `waits_for`, if there is one.
+    #[must_use]
+    pub fn trouble(&self) -> Option<&str> {
+        Some(self.waits_for.as_str()).filter(|text| !text.is_empty())
+    }
+
     /// For how many seconds some partition of this node still grants nothing.
     #[must_use]
     pub fn pause_seconds(&self) -> u64 {

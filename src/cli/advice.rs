@@ -102,15 +102,12 @@ fn low_replication(view: &ClusterView) -> Option<String> {
     ))
 }
 
-/// Why `node` does not take part in its cluster, or not completely, if it has said so itself.
-pub fn own_reason(view: &ClusterView, node: NodeId) -> Option<&str> {
-    let status = view.statuses().find(|status| status.node_id == node)?;
-    Some(status.waits_for.as_str()).filter(|reason| !reason.is_empty())
-}
-
-/// Names the nodes that reply to this program, but not to the leader of one of their partitions, and do not say why.
+/// Names the nodes that reply to this program, but not to a leader. Skips those that report the reason themselves.
 pub fn unreached_nodes(view: &ClusterView) -> Option<String> {
-    let is_up = |node: &NodeId| view.has_replied(*node) && own_reason(view, *node).is_none();
+    let is_up = |node: &NodeId| {
+        view.statuses()
+            .any(|status| status.node_id == *node && status.trouble().is_none())
+    };
     let (leader, nodes) = view.leaders().find_map(|(leader, replica)| {
         let silent = replica.followers.iter().filter(|follower| !follower.is_live);
         let nodes: Vec<_> = silent.map(|follower| follower.node).filter(is_up).collect();

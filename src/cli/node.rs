@@ -358,15 +358,14 @@ impl NodeRow {
     }
 
     fn state(&self) -> String {
-        if let Some(reason) = &self.waits_for {
-            return format!("up, but {reason}");
-        }
-        match self.lacks {
+        match (self.lacks, &self.waits_for) {
+            (Some(lacks @ 1..), Some(reason)) => format!("{lacks} entries behind, and {reason}"),
+            (_, Some(reason)) => format!("up, but {reason}"),
             _ if !self.live => "no reply".to_owned(),
-            Some(lacks @ 1..) if self.up_to_date => format!("up to date, except for {lacks} entries"),
+            (Some(lacks @ 1..), _) if self.up_to_date => format!("up to date, except for {lacks} entries"),
             _ if self.up_to_date => "up to date".to_owned(),
-            Some(lacks) => format!("{lacks} entries behind"),
-            None => "up, but follows no leader".to_owned(),
+            (Some(lacks), _) => format!("{lacks} entries behind"),
+            (None, _) => "up, but follows no leader".to_owned(),
         }
     }
 }
@@ -419,7 +418,8 @@ impl NodeList {
             }
         }
         for (node, row) in &mut rows {
-            row.waits_for = advice::own_reason(view, *node).map(str::to_owned);
+            let status = view.statuses().find(|status| status.node_id == *node);
+            row.waits_for = status.and_then(|status| status.trouble()).map(str::to_owned);
             row.up_to_date = row.live && row.lacks.is_some_and(|lacks| lacks <= limits::CAUGHT_UP_ENTRIES_MAX);
         }
         Self {

@@ -307,7 +307,7 @@ impl NodeRow {
                 .members()
                 .any(|info| Some(info.node) == view.node && info.is_drained()),
             error: view.state.as_ref().err().cloned(),
-            waits_for: Some(status.waits_for.clone()).filter(|reason| !reason.is_empty()),
+            waits_for: status.trouble().map(str::to_owned),
             state_bytes: view.state.as_ref().ok().map(|status| {
                 let bytes = status.partitions.iter().map(|partition| partition.state_bytes);
                 bytes.sum()

@@ -79,8 +79,8 @@ impl<'a> ClusterChoice<'a> {
     /// Counts the status of the node at `endpoint`. A node that belongs to no cluster yet does not count.
     pub fn add(&mut self, endpoint: &str, status: &NodeStatus) {
         if status.cluster_id == ClusterId::default() {
-            let waits = Some(&status.waits_for).filter(|waits| !waits.is_empty());
-            self.founding = waits
+            self.founding = status
+                .trouble()
                 .map(|waits| format!("{endpoint} waits: {waits}"))
                 .or(self.founding.take());
             return;

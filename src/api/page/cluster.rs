@@ -124,7 +124,7 @@ fn node(info: &NodeInfo, all: &[&NodeStatus]) -> Node {
 
 fn warnings(status: &NodeStatus) -> Vec<String> {
     let clock = |(node, ms): &(NodeId, u64)| format!("the clock of node {node} is {ms} ms ahead");
-    let waits_for = Some(status.waits_for.clone()).filter(|text| !text.is_empty());
+    let waits_for = status.trouble().map(str::to_owned);
     waits_for
         .into_iter()
         .chain(status.findings.warnings.iter().map(|warning| warning.text.clone()))

@@ -85,11 +85,13 @@ fn the_list_names_a_dead_voter() {
 fn a_node_that_knows_what_is_wrong_with_it_is_listed_with_that_reason() {
     let mut view = view();
     view.nodes[1].state = Ok(status(2, &[]));
-    for node in &mut view.nodes[..2] {
+    view.nodes[2].state = Ok(status(3, &[]));
+    for node in &mut view.nodes {
         node.state.as_mut().unwrap().waits_for = "its disk hangs".to_owned();
     }
     let list = NodeList::of(&view);
     assert_eq!([0, 1].map(|at| list.nodes[at].state()), ["up, but its disk hangs"; 2]);
+    assert_eq!(list.nodes[2].state(), "2000 entries behind, and its disk hangs");
     assert_eq!(list.advice(), None);
 }
 
