@@ -141,8 +141,8 @@ pub const APPEND_BYTES_MAX: usize = 520 * 1024;
 pub const APPENDS_IN_FLIGHT_MAX: usize = 128;
 /// The maximum size of the entries in flight to one follower, including their overhead.
 pub const APPEND_BYTES_IN_FLIGHT_MAX: usize = 8 * 1024 * 1024;
-/// The maximum number of entries that a leader reads from its disk for a follower at a time. A slow disk gets
-/// shorter reads.
+/// The maximum number of entries that a leader reads from its disk for a follower at a time. Other fetches
+/// and a stop of the node wait for this read.
 pub const FETCH_ENTRIES_MAX: u64 = 64;
 /// If reading these entries takes longer, the disk counts as hung.
 pub const FETCH_TIME_MAX: Duration = Duration::from_secs(5);

@@ -50,7 +50,7 @@ pub trait Disk: Send + Sync {
     /// Awaited before each commit; twice if the commit stores facts. The simulation uses it for the time that the disk
     /// needs. In production it returns immediately.
     fn pace(&self) -> BoxFuture<'_, ()>;
-    /// The same before old entries are read for a follower.
+    /// Like [`Disk::pace`], but awaited before each read of old entries for a follower.
     fn pace_read(&self) -> BoxFuture<'_, ()> {
         self.pace()
     }

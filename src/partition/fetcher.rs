@@ -58,16 +58,16 @@ impl Fetcher {
         };
         let (disk, log) = (Arc::clone(&env.disk), Arc::downgrade(log));
         let run = async move {
-            let mut portion = Portion::FIRST;
+            let mut size = ReadSize::FIRST;
             while let Some((partition, fetch, mailbox)) = fetches.recv().await {
                 reading.set(true);
                 disk.pace_read().await;
                 let Some(log) = log.upgrade() else { return };
                 let _watch = PanicWatch(partition, Arc::clone(&on_failure));
-                let last = fetch.last.min(Index(fetch.first.0 + portion.0 - 1));
+                let last = fetch.last.min(Index(fetch.first.0 + size.0 - 1));
                 let read = log.read(partition, fetch.first, last, limits::APPEND_BYTES_MAX);
                 let count = read.as_ref().map_or(0, Vec::len) as u64;
-                portion = portion.after(count, reading.took().unwrap_or_default());
+                size = size.after(count, reading.took().unwrap_or_default());
                 reading.set(false);
                 let read = read.map_err(Box::new);
                 mailbox.push(Event::Fetched { fetch, read });
@@ -90,14 +90,15 @@ impl Fetcher {
     }
 }
 
-/// The number of entries in one read. A slow disk gets short reads, so that it does not count as hung.
+/// The number of entries in one read. It is lower on a slow disk, so that it does not count as hung.
 #[derive(Clone, Copy)]
-struct Portion(u64);
+struct ReadSize(u64);
 
-impl Portion {
+impl ReadSize {
     const FIRST: Self = Self(8);
 
-    /// The next portion, after reading `count` entries took this time.
+    /// The next size, after reading `count` entries took this time: twice as many after a fast read, and a quarter if
+    /// it came close to the limit. A fast read of few entries says nothing about a longer one.
     fn after(self, count: u64, took: Duration) -> Self {
         if took < limits::FETCH_TIME_MAX / 5 {
             Self(self.0.max(2 * count).min(limits::FETCH_ENTRIES_MAX))
@@ -116,14 +117,14 @@ mod tests {
     /// Symptom: with 100 ms for each entry, two voters took turns as leader, and the follower never got an entry.
     /// Cause: each fetch counted as hung, and the leadership had moved when its result came.
     #[test]
-    fn the_portion_follows_the_speed_of_the_disk() {
-        let mut portion = Portion::FIRST;
+    fn the_read_size_follows_the_speed_of_the_disk() {
+        let mut size = ReadSize::FIRST;
         for (entry_ms, expected) in [(1, limits::FETCH_ENTRIES_MAX), (100, 16), (3000, 1), (100, 16)] {
             for _ in 0..10 {
-                portion = portion.after(portion.0, Duration::from_millis(entry_ms * portion.0));
+                size = size.after(size.0, Duration::from_millis(entry_ms * size.0));
             }
-            assert_eq!(portion.0, expected, "{entry_ms} ms for each entry");
+            assert_eq!(size.0, expected, "{entry_ms} ms for each entry");
         }
-        assert_eq!(portion.after(1, Duration::ZERO).0, 16, "a short fetch changes nothing");
+        assert_eq!(size.after(1, Duration::ZERO).0, 16, "a short fetch changes nothing");
     }
 }

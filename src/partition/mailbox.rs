@@ -50,7 +50,7 @@ pub enum Letter {
     Event(usize, Event),
     /// A tick of the clock, for all partitions of the loop.
     Tick {
-        /// Whether any loop of the node has found that the disk hangs.
+        /// Whether any loop of the node has found that writes hang.
         writes_hang: bool,
     },
     /// A heartbeat of another node, for all partitions of the loop.

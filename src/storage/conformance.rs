@@ -4,7 +4,8 @@
 //! handles of the previous one are dropped, and must open the same store again. A store in memory may return the same
 //! object. A violated rule causes a panic with a message. If the store never completes a write, the test waits forever.
 //!
-//! One rule reads on a second thread. It finds a race only if that happens in the run, so repeat the test.
+//! One rule reads on a second thread. A race in the store may not occur in every run, so run the suite several
+//! times.
 //! Power failures, disk errors and invalid writes are not tested.
 
 mod facts;

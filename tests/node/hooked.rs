@@ -1,4 +1,4 @@
-//! A log store in memory that calls a function of the test before each read and each write.
+//! A log store in memory that calls a function of the test before each read, or before each write.
 
 use std::sync::Arc;
 

@@ -85,7 +85,6 @@ impl LogStore for HidingLog {
     }
 }
 
-/// With this store, a leader would end when a compaction overtakes a read for a follower.
 #[test]
 #[should_panic(expected = "beside a compaction has returned other entries")]
 fn a_log_that_hides_a_compaction_during_a_read_does_not_conform() {

@@ -2,16 +2,12 @@
 //!
 //! Clients rarely cause this: each has one request in progress, and a leader keeps its log for a silent follower.
 
-use std::time::Duration;
-
-use kapu::lock::{Command, HoldId, Request};
-use kapu::service::LockHandle;
-use kapu::types::{Owner, Resource};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
 use super::Inject;
 use super::deposed_leader::{ELECTION_MAX, leader};
+use super::noops::append_noops;
 use super::schedule::Random;
 use crate::cluster::{Cluster, wait_until};
 use crate::nemesis::Injector;
@@ -21,8 +17,6 @@ use crate::world::true_sleep;
 const OLD_ENTRIES: u32 = 150;
 /// The entries of the new leader: enough that its followers compact their logs.
 const NEW_ENTRIES: u32 = 30;
-/// The time between two commands. Without it, they would share an entry.
-const PACE: Duration = Duration::from_millis(1);
 
 /// The leader of `partition` is cut off from its peers. Before it returns, its successor hands over to a follower,
 /// which has not kept the log for it.
@@ -40,32 +34,15 @@ impl LongTail {
 
     /// Lets the leader `old` of `term` and its successor append different entries.
     async fn diverge(&self, cluster: &Cluster, old: u64, term: u64) {
-        append(cluster, self.partition, old, OLD_ENTRIES).await;
+        append_noops(cluster, self.partition, old, OLD_ENTRIES).await;
         let successor = || leader(cluster, self.partition).filter(|(_, later)| *later > term);
         wait_until(ELECTION_MAX, || successor().is_some()).await;
         if let Some((new, _)) = successor() {
-            append(cluster, self.partition, new, NEW_ENTRIES).await;
+            append_noops(cluster, self.partition, new, NEW_ENTRIES).await;
             // The followers save their rows, and compact their logs.
             true_sleep(cluster.detection_time()).await;
             cluster.transfer(self.partition).await;
         }
-    }
-}
-
-/// Lets `node` append entries that change nothing.
-pub(super) async fn append(cluster: &Cluster, partition: u32, node: u64, entries: u32) {
-    let Some(handle) = cluster.handle(node) else { return };
-    let mut names = (0..).map(|number| Resource::new(&format!("unused/{number}")).expect("it is short"));
-    let resource = names.find(|name| name.partition(handle.partitions()).0 == partition);
-    let unlock = Request::Command(Command::Unlock {
-        resource: resource.expect("each partition has names"),
-        owner: Owner::new(b"nobody").expect("it is short"),
-        hold: HoldId::Any,
-    });
-    let handle = LockHandle::new(handle);
-    for _ in 0..entries {
-        handle.submit(unlock.clone(), ELECTION_MAX, Box::new(drop));
-        true_sleep(PACE).await;
     }
 }
 

@@ -26,6 +26,7 @@ mod links;
 mod long_tail;
 mod lossy_network;
 mod no_descriptors;
+mod noops;
 mod pause;
 mod relocate;
 mod restart;

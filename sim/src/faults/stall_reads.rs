@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Inject;
 use super::deposed_leader::{ELECTION_MAX, leader};
-use super::long_tail::append;
+use super::noops::append_noops;
 use super::schedule::Random;
 use crate::cluster::{Cluster, wait_until};
 use crate::nemesis::{Injector, ms};
@@ -67,7 +67,7 @@ impl Inject for StallReads {
         // Any node may become the next leader.
         stall(cluster, |_| true);
         let miss = async {
-            append(cluster, self.partition, old, MISSED_ENTRIES).await;
+            append_noops(cluster, self.partition, old, MISSED_ENTRIES).await;
             injector.crash_all(DOWN).await;
         };
         injector.cut_during(injector.from_peers(follower), miss).await;

@@ -307,7 +307,8 @@ fn reads_run_beside_writes_and_compactions(store: &dyn LogStore, p: PartitionId,
     const COMPACTIONS_MIN: u64 = 100;
     let numbered = |index: u64| entry(1, index, &index.to_string().repeat(300));
     append(store, p, (1..=KEPT).map(numbered).collect());
-    // It rises before the store learns of the compaction, and after the entries up to `base + KEPT` are written.
+    // The writer appends entry `base + KEPT`, raises `base`, and then compacts. So a read may fail only if `base` has
+    // reached its first entry.
     let base = &AtomicU64::new(0);
     let read_oldest = || {
         let first = base.load(Ordering::SeqCst) + 1;
