@@ -14,6 +14,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tempfile::NamedTempFile;
 use tokio::net::lookup_host;
 
@@ -39,6 +40,10 @@ const OLD_NODES: &str = "old-nodes";
 /// Marks a line of that file: a rival was found at this address.
 const FOUND: &str = " found";
 const IF_BOTH_GRANTED: &str = "If both have granted locks, see \"Two clusters have run\" in OPERATIONS.md";
+/// How long a search waits for DNS. So this also limits the delay of a start.
+const LOOKUP_MAX: Duration = Duration::from_secs(5);
+/// A lookup that takes longer leaves too little time for a status request.
+const LOOKUP_SLOW: Duration = Duration::from_millis(500);
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 const CALLERS_CHECK_EVERY: Duration = Duration::from_millis(100);
 const MAP_CHECK_EVERY: Duration = Duration::from_millis(10);
@@ -117,16 +122,33 @@ async fn is_alias(own: &BTreeSet<String>, address: &str) -> bool {
     false
 }
 
-/// Requests the status at all valid addresses at the same time, each within its own timeout. No name is resolved before
-/// that, so slow DNS hides no rival whose address works.
+/// Requests the status at all valid addresses at the same time, so that a slow name hides no other address.
+///
+/// A status request has little time for DNS. So each name is looked up before, which fills the cache of the resolver.
+/// Tests replace `look_up`.
 async fn ask(
     client: &Client,
     addresses: impl Iterator<Item = &String>,
+    look_up: impl AsyncFn(&str) -> BTreeSet<SocketAddr>,
 ) -> Vec<(String, Result<NodeStatus, CallError>)> {
-    match client.at(addresses.filter(|address| client.at([*address]).is_ok())) {
-        Ok(client) => client.administrator().status().await,
-        Err(_) => Vec::new(),
-    }
+    let ask_one = async |address: &String| {
+        let client = client.at([address]).ok()?;
+        let began = SystemClock.now();
+        tokio::select! {
+            biased;
+            _ = look_up(address) => {}
+            () = SystemClock.sleep(LOOKUP_MAX) => {}
+        }
+        let took = SystemClock.now().saturating_sub(began);
+        let reply = client.administrator().status().await.pop();
+        if took > LOOKUP_SLOW && reply.as_ref().is_some_and(|(_, reply)| reply.is_err()) {
+            tracing::warn!(
+                "DNS is slow for {address}, so this node may miss a second cluster there; make sure that none runs"
+            );
+        }
+        reply
+    };
+    join_all(addresses.map(ask_one)).await.into_iter().flatten().collect()
 }
 
 /// Refuses the start of a restored or recovered node that is still alone, if a rival may grant locks. Call this before
@@ -150,11 +172,8 @@ pub async fn check_before_listening(
     }
     let client = Client::connect_with([&config.node.client_address], credentials.clone()).await?;
     let own_addresses = own_addresses(&config.node);
-    let replies = ask(
-        &client,
-        known.keys().filter(|address| !own_addresses.contains(*address)),
-    )
-    .await;
+    let others = known.keys().filter(|address| !own_addresses.contains(*address));
+    let replies = ask(&client, others, resolve).await;
     // `stored_cluster` reads the log, so it is called only if a possible rival has replied.
     if !replies.iter().any(|(_, reply)| may_be_rival(&home.cluster, reply)) {
         return Ok(());
@@ -218,7 +237,10 @@ async fn search(
         // The disk may be so old that it does not know the nodes that still run.
         let callers = node.foreign_callers();
         let addresses = BTreeSet::from_iter(known.keys().chain(&callers).cloned());
-        let (replies, status) = (ask(&client, addresses.difference(&own_addresses)).await, node.status());
+        let (replies, status) = (
+            ask(&client, addresses.difference(&own_addresses), resolve).await,
+            node.status(),
+        );
         let own = OwnCluster {
             name: &status.cluster,
             id: status.cluster_id,
@@ -332,6 +354,26 @@ mod tests {
         map.nodes.insert(NodeId(2), node("localhost:2"));
         assert!(is_member(&map, "127.0.0.1:2").await);
         assert!(!is_member(&map, "127.0.0.1:3").await);
+    }
+
+    /// Symptom: a node started beside a rival, because DNS did not reply for another address, or needed 2 s for the
+    /// name of the rival.
+    #[tokio::test(start_paused = true)]
+    async fn each_address_is_asked_after_its_lookup_even_if_another_lookup_hangs() {
+        let has_ended = std::cell::Cell::new(false);
+        let look_up = async |address: &str| {
+            if address == "127.0.0.1:1" {
+                std::future::pending::<()>().await;
+            }
+            SystemClock.sleep(LOOKUP_MAX - LOOKUP_SLOW).await;
+            has_ended.set(true);
+            BTreeSet::new()
+        };
+        let client = Client::connect(["127.0.0.1:3"]).await.unwrap();
+        let addresses = ["127.0.0.1:1", "127.0.0.1:2"].map(str::to_owned);
+        let replies = ask(&client, addresses.iter(), look_up).await;
+        assert!(replies.iter().map(|(address, _)| address).eq(&addresses));
+        assert!(has_ended.get());
     }
 
     #[tokio::test]
