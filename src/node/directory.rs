@@ -188,6 +188,16 @@ impl Directory {
         member.is_none_or(|member| state.tick < member.heard_at + self.silence_ticks())
     }
 
+    /// The nodes whose recent heartbeats have said that they are impaired.
+    pub fn impaired(&self) -> Vec<NodeId> {
+        let state = self.lock();
+        let impaired = state
+            .members
+            .iter()
+            .filter(|(_, member)| state.tick < member.impaired_until);
+        impaired.map(|(node, _)| *node).collect()
+    }
+
     /// Whether an event loop of this node has recently reported a hung disk.
     pub fn own_disk_hangs(&self) -> bool {
         let state = self.lock();

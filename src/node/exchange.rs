@@ -38,8 +38,10 @@ impl Exchange {
 
     pub fn tick(&self) {
         self.directory.tick();
-        let writes_hang = self.directory.own_writes_hang();
-        self.loops.iter().for_each(|event_loop| event_loop.tick(writes_hang));
+        let (writes_hang, impaired) = (self.directory.own_writes_hang(), self.directory.impaired());
+        for event_loop in &self.loops {
+            event_loop.tick(writes_hang, impaired.clone());
+        }
     }
 
     /// Passes a new map on. Only partitions with a new placement wake.

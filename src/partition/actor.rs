@@ -182,9 +182,10 @@ impl Actor {
     }
 
     /// Processes the waiting events, and adds the write that they need to `writes`.
-    pub(super) fn begin_turn(&mut self, now: Now, writes: &mut LoopWrites) -> Turn {
+    pub(super) fn begin_turn(&mut self, now: Now, impaired: &[NodeId], writes: &mut LoopWrites) -> Turn {
         let is_last = self.events.iter().any(|event| matches!(event, Event::Stop));
         self.core.set_subscribed(self.shared.feed.has_subscribers());
+        self.core.set_impaired(impaired);
         self.events.drain(..).for_each(|event| self.core.handle(event));
         let (persist, flush) = self.core.begin_flush(now);
         writes.add(self.mailbox.slot(), self.partition, persist);

@@ -186,6 +186,11 @@ impl Core {
         self.has_subscribers = has_subscribers;
     }
 
+    /// As [`Raft::set_impaired`].
+    pub fn set_impaired(&mut self, nodes: &[NodeId]) {
+        self.raft.set_impaired(nodes);
+    }
+
     /// The leader, if this replica knows it. It returns itself only while it serves requests.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
@@ -232,7 +237,6 @@ impl Core {
             Event::Wake { checks_peers: true } => self.stay_awake(),
             Event::WritesHang => self.raft.probe_disks(),
             Event::NodeHeartbeat(from, said) => self.raft.handle_node_heartbeat(from, said.commit, said.compact),
-            Event::PeerImpaired(node) => self.raft.note_impaired(node),
             Event::Message(message) => self.step(message),
             Event::Persisted(id) => self.raft.persisted(id),
             Event::Fetched { fetch, read } => {

@@ -29,8 +29,6 @@ pub enum Event {
     WritesHang,
     /// The part of this node's heartbeat that is about this partition.
     NodeHeartbeat(NodeId, Leadership),
-    /// A heartbeat since the last tick has said that this peer is impaired. Sleeping replicas do not get it.
-    PeerImpaired(NodeId),
     /// A message from a peer's replica.
     Message(Message),
     /// This write to the log and all earlier ones are durable.

@@ -5,7 +5,6 @@
 //! time. Then it sends one frame to each peer. Therefore, the number of syncs, frames and wake-ups does not grow with
 //! the number of partitions. The loop awaits only its queue and never blocks.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::config::NodeConfig;
@@ -67,8 +66,8 @@ pub struct EventLoop {
     /// The partitions that get ticks.
     awake: Vec<usize>,
     sleepers: Sleepers,
-    /// The peers whose heartbeats since the last tick have said that they are impaired.
-    impaired: BTreeSet<NodeId>,
+    /// The nodes that were impaired at the last tick.
+    impaired: Vec<NodeId>,
     shared: Shared,
 }
 
@@ -88,7 +87,7 @@ impl EventLoop {
             actors: actors.into_iter().map(Some).collect(),
             ready: Vec::new(),
             turns: Vec::new(),
-            impaired: BTreeSet::new(),
+            impaired: Vec::new(),
             shared,
         }
     }
@@ -113,7 +112,8 @@ impl EventLoop {
         for slot in self.ready.drain(..) {
             let Some(actor) = &mut self.actors[slot] else { continue };
             watch.0 = actor.partition();
-            self.turns.push((slot, actor.begin_turn(now, &mut writes)));
+            self.turns
+                .push((slot, actor.begin_turn(now, &self.impaired, &mut writes)));
         }
         self.write(writes);
     }
@@ -143,9 +143,11 @@ impl EventLoop {
                     self.push(slot, Event::Persisted(id));
                 }
             }
-            Letter::Tick { writes_hang } => self.tick(writes_hang),
+            Letter::Tick { writes_hang, impaired } => {
+                self.impaired = impaired;
+                self.tick(writes_hang);
+            }
             Letter::Heartbeat(from, heartbeat) => {
-                self.impaired.extend(heartbeat.is_impaired.then_some(from));
                 for (slot, event) in self.sleepers.receive(from, &heartbeat) {
                     self.push(slot, event);
                 }
@@ -155,7 +157,7 @@ impl EventLoop {
 
     /// Lets the partitions without work sleep, and passes a tick to the others.
     fn tick(&mut self, writes_hang: bool) {
-        let (fetch_hangs, impaired) = (self.shared.fetcher.hangs(), std::mem::take(&mut self.impaired));
+        let fetch_hangs = self.shared.fetcher.hangs();
         for slot in std::mem::take(&mut self.awake) {
             let Some(actor) = &mut self.actors[slot] else { continue };
             if let Some(sleep) = actor.try_sleep() {
@@ -163,9 +165,6 @@ impl EventLoop {
                 self.sleepers.sleep(slot, &sleep);
             } else {
                 self.awake.push(slot);
-                for &peer in &impaired {
-                    self.push(slot, Event::PeerImpaired(peer));
-                }
                 self.push(slot, Event::Tick);
                 if fetch_hangs {
                     self.push(slot, Event::FetchHangs);

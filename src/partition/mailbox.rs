@@ -52,6 +52,8 @@ pub enum Letter {
     Tick {
         /// Whether any loop of the node has found that writes hang.
         writes_hang: bool,
+        /// The nodes whose recent heartbeats have said that they are impaired.
+        impaired: Vec<NodeId>,
     },
     /// A heartbeat of another node, for all partitions of the loop.
     Heartbeat(NodeId, Arc<NodeHeartbeat>),
@@ -156,10 +158,10 @@ impl LoopSender {
     }
 
     /// Sends a tick, unless one is already waiting.
-    pub fn tick(&self, writes_hang: bool) {
+    pub fn tick(&self, writes_hang: bool, impaired: Vec<NodeId>) {
         if !self.waiting.tick.swap(true, Ordering::Relaxed) {
             // An error means that the loop has ended.
-            let _ = self.letters.send(Letter::Tick { writes_hang });
+            let _ = self.letters.send(Letter::Tick { writes_hang, impaired });
         }
     }
 }
@@ -465,7 +467,7 @@ mod tests {
     #[test]
     fn ticks_that_wait_are_one_tick() {
         let mut queues = Queues::new(5, 2);
-        (0..10).for_each(|_| queues.senders[1].tick(false));
+        (0..10).for_each(|_| queues.senders[1].tick(false, Vec::new()));
         assert_eq!(queues.inboxes.iter_mut().map(drain).collect::<Vec<_>>(), [0, 1]);
     }
 }

@@ -38,8 +38,6 @@ pub struct Progress {
     pub active: bool,
     /// Ticks since the last reply, or since this leader began.
     pub silent_ticks: u32,
-    /// For this number of ticks, its node still counts as impaired.
-    pub impaired_ticks: u32,
     stalled: bool,
 }
 
@@ -56,7 +54,6 @@ impl Progress {
             round: 0,
             active: false,
             silent_ticks: 0,
-            impaired_ticks: 0,
             stalled: false,
         }
     }
@@ -64,7 +61,6 @@ impl Progress {
     /// Handles a tick.
     pub const fn tick(&mut self) {
         self.silent_ticks = self.silent_ticks.saturating_add(1);
-        self.impaired_ticks = self.impaired_ticks.saturating_sub(1);
     }
 
     /// The last entry that is known to be durable at the follower.

@@ -77,6 +77,7 @@ pub struct Raft {
     /// All live replicas had the entries up to here durably. It falls only on a leader.
     pub(super) held_by_live: Index,
     pub(super) fetches: Fetches,
+    pub(super) impaired: Vec<NodeId>,
     pub(super) behind: Vec<NodeId>,
     pub(super) offered: Option<(NodeId, Position)>,
     /// Once set, this replica accepts no more entries.
@@ -130,6 +131,7 @@ impl Raft {
             reads_failed: Vec::new(),
             held_by_live: Index(0),
             fetches: Fetches::default(),
+            impaired: Vec::new(),
             behind: Vec::new(),
             offered: None,
             conflict: None,

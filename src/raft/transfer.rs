@@ -60,26 +60,16 @@ impl Raft {
         matches!(&self.role, RoleState::Leader(leader) if leader.transfer.is_some())
     }
 
-    /// Records that a heartbeat has reported `node` as impaired. A follower whose reads hang looks like any other, but
-    /// as the leader it could not send old entries. Several heartbeats arrive in an election timeout.
-    pub fn note_impaired(&mut self, node: NodeId) {
-        if let RoleState::Leader(leader) = &mut self.role
-            && let Some(progress) = leader.progress.get_mut(&node)
-        {
-            progress.impaired_ticks = self.config.election_ticks;
-        }
+    /// Sets the nodes that a leader avoids as its successors. A follower whose reads hang looks like any other, but as
+    /// the leader it could not send old entries.
+    pub fn set_impaired(&mut self, nodes: &[NodeId]) {
+        nodes.clone_into(&mut self.impaired);
     }
 
-    /// Whether this replica leads, and `node` was reported as impaired within the last election timeout.
+    /// Whether `node` is one of them.
     #[must_use]
     pub fn is_impaired(&self, node: NodeId) -> bool {
-        let RoleState::Leader(leader) = &self.role else {
-            return false;
-        };
-        leader
-            .progress
-            .get(&node)
-            .is_some_and(|progress| progress.impaired_ticks > 0)
+        self.impaired.contains(&node)
     }
 
     fn best_successor(&self) -> Option<NodeId> {

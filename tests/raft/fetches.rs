@@ -86,12 +86,9 @@ fn a_leader_whose_fetch_hangs_chooses_no_impaired_voter() {
         .into_iter()
         .find(|id| ![leader, fetch.to].contains(id))
         .unwrap();
-    for _ in 0..12 * ELECTION_TICKS {
-        lab.cluster.event(leader, |raft| raft.note_impaired(other));
-        lab.cluster.event(leader, Raft::tick_hung_fetch);
-        lab.tick();
-    }
-    assert_eq!(lab.term(leader), fetch.term);
+    lab.cluster.event(leader, |raft| raft.set_impaired(&[other]));
+    assert_eq!(hang(&mut lab, &[leader], 12), 0);
+    lab.cluster.event(leader, |raft| raft.set_impaired(&[]));
     assert_eq!(hang(&mut lab, &[leader], 6), 1, "the voter is no longer impaired");
 }
 
