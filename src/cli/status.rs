@@ -70,7 +70,7 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
     let missing: Vec<_> = missing.map(|row| row.address.as_str()).collect();
     if args.check && !missing.is_empty() {
         note(format_args!(
-            "check failed: these nodes are down or not ready: {}. The table shows why",
+            "check failed: these nodes are down, or report a problem: {}. The table shows why",
             missing.join(", ")
         ));
         return Ok(Exit::No);

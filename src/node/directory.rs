@@ -113,7 +113,9 @@ impl Directory {
             member.heard_at = tick;
             if is_impaired {
                 if from == self.own && tick >= member.impaired_until {
-                    tracing::warn!("the disk does not complete writes or reads; other nodes take over, if they can");
+                    tracing::warn!(
+                        "the disk does not complete writes or reads; other nodes take over, if they can. See \"A disk hangs\" in OPERATIONS.md"
+                    );
                 }
                 member.impaired_until = tick + self.election_ticks;
             } else if tick >= member.impaired_until {

@@ -21,6 +21,12 @@ impl NodeHandle {
         self.0.directory.is_live(member)
     }
 
+    /// Whether a write or a read of this node hangs.
+    #[must_use]
+    pub fn disk_hangs(&self) -> bool {
+        self.0.directory.own_disk_hangs()
+    }
+
     /// The recent requests per second in each partition, as the leaders report them.
     #[must_use]
     pub fn loads(&self) -> Vec<u64> {

@@ -88,6 +88,7 @@ async fn a_node_whose_read_hangs_says_so_and_lets_another_one_lead() {
     let first = cluster.handle(1);
     assert_eq!(first.map().placements[0].voters[0], first.id());
     SystemClock.sleep(first.config().tick * 3 * limits::BALANCE_TICKS).await;
+    assert!(first.disk_hangs() && !cluster.handle(2).disk_hangs());
     assert_ne!(first.leader(P), Some(first.id()));
     drop(open);
     eventually(|| first.leader(P) == Some(first.id())).await;

@@ -101,6 +101,11 @@ impl Exporter {
             "1 if /readyz succeeds",
             gauge(self.node.not_ready().is_none()),
         );
+        out.register(
+            "kapu_disk_hangs",
+            "1 if the disk does not complete writes or reads",
+            gauge(self.node.disk_hangs()),
+        );
         let warnings = Family::<_, Gauge>::default();
         for topic in Topic::ALL.map(Topic::name) {
             let is_set = status.findings.warnings.iter().any(|warning| warning.topic == topic);

@@ -69,6 +69,10 @@ pub async fn transfer(
             Failure::new(Exit::Unreachable, message)
         })?,
     };
+    let target = view.statuses().find(|status| Some(status.node_id) == to);
+    if let Some((to, reason)) = to.zip(target.and_then(|status| status.trouble())) {
+        note(format_args!("node {to} may be unable to lead: {reason}"));
+    }
     let moved = async {
         let administrator = client.administrator();
         let to = administrator.transfer_leader(partition, to).await?;

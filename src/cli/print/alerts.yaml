@@ -46,6 +46,14 @@ groups:
           summary: "The data directory of {{ $labels.instance }} was deleted, moved or replaced. The node loses its data when it stops."
           description: "Do not stop it. Run `kapu backup`, and then do what its log says."
 
+      - alert: KapuDiskHangs
+        expr: kapu_disk_hangs == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} does not complete writes or reads."
+          description: "Look at the log of the kernel, and see 'A disk hangs' in OPERATIONS.md."
+
       - alert: KapuPaused
         expr: max by (job) (kapu_pause_remaining_seconds) > 0
         for: 1m
@@ -60,7 +68,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.peer }} of {{ $labels.job }} is down or cut off, or its disk hangs."
-          description: "Read its log, and start it with its data directory. After exit code 78, do what its last message says."
+          description: "Read its log. If it is down, start it with its data directory. After exit code 78, do what its last message says."
 
       - alert: KapuNodeNotScraped
         expr: up == 0 and on (job) kapu_ready
