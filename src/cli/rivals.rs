@@ -14,7 +14,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{Stream, StreamExt as _};
 use tempfile::NamedTempFile;
 use tokio::net::lookup_host;
 
@@ -122,33 +123,49 @@ async fn is_alias(own: &BTreeSet<String>, address: &str) -> bool {
     false
 }
 
-/// Requests the status at all valid addresses at the same time, so that a slow name hides no other address.
+/// Requests the status at `address`; `None` if that is not valid.
 ///
-/// A status request has little time for DNS. So each name is looked up before, which fills the cache of the resolver.
-/// Tests replace `look_up`.
+/// A status request has little time for DNS. So the name is looked up before, which fills the cache of the resolver, if
+/// there is one. Tests replace `look_up`.
 async fn ask(
     client: &Client,
-    addresses: impl Iterator<Item = &String>,
-    look_up: impl AsyncFn(&str) -> BTreeSet<SocketAddr>,
-) -> Vec<(String, Result<NodeStatus, CallError>)> {
-    let ask_one = async |address: &String| {
-        let client = client.at([address]).ok()?;
-        let began = SystemClock.now();
-        tokio::select! {
-            biased;
-            _ = look_up(address) => {}
-            () = SystemClock.sleep(LOOKUP_MAX) => {}
-        }
-        let took = SystemClock.now().saturating_sub(began);
-        let reply = client.administrator().status().await.pop();
-        if took > LOOKUP_SLOW && reply.as_ref().is_some_and(|(_, reply)| reply.is_err()) {
-            tracing::warn!(
-                "DNS is slow for {address}, so this node may miss a second cluster there; make sure that none runs"
-            );
-        }
-        reply
+    address: String,
+    look_up: impl Future<Output = BTreeSet<SocketAddr>>,
+) -> Option<(String, Result<NodeStatus, CallError>)> {
+    let (by_name, began) = (client.at([&address]).ok()?, SystemClock.now());
+    let sockets = tokio::select! {
+        biased;
+        sockets = look_up => sockets,
+        () = SystemClock.sleep(LOOKUP_MAX) => BTreeSet::new(),
     };
-    join_all(addresses.map(ask_one)).await.into_iter().flatten().collect()
+    let is_slow = SystemClock.now().saturating_sub(began) > LOOKUP_SLOW;
+    let (_, reply) = by_name.administrator().status().await.pop()?;
+    if is_slow && reply.is_err() {
+        // A certificate may not be valid for the numeric address, so a refusal there says nothing.
+        if let Ok(by_number) = client.at(sockets.iter().map(SocketAddr::to_string))
+            && let Some(found) = by_number
+                .administrator()
+                .status()
+                .await
+                .into_iter()
+                .find_map(|(_, reply)| reply.ok())
+        {
+            return Some((address, Ok(found)));
+        }
+        tracing::warn!(
+            "DNS is slow for {address}, so this node may miss a second cluster there; make sure that none runs"
+        );
+    }
+    Some((address, reply))
+}
+
+/// Asks all `addresses` at the same time, and returns each reply as it arrives, so that a slow name delays no other.
+fn ask_all(
+    client: &Client,
+    addresses: BTreeSet<String>,
+) -> impl Stream<Item = (String, Result<NodeStatus, CallError>)> + Unpin {
+    let ask_one = |address: String| ask(client, address.clone(), async move { resolve(&address).await });
+    FuturesUnordered::from_iter(addresses.into_iter().map(ask_one)).filter_map(std::future::ready)
 }
 
 /// Refuses the start of a restored or recovered node that is still alone, if a rival may grant locks. Call this before
@@ -171,11 +188,10 @@ pub async fn check_before_listening(
         );
     }
     let client = Client::connect_with([&config.node.client_address], credentials.clone()).await?;
-    let own_addresses = own_addresses(&config.node);
-    let others = known.keys().filter(|address| !own_addresses.contains(*address));
-    let replies = ask(&client, others, resolve).await;
+    let others = &BTreeSet::from_iter(known.keys().cloned()) - &own_addresses(&config.node);
+    let replies: BTreeMap<_, _> = ask_all(&client, others).collect().await;
     // `stored_cluster` reads the log, so it is called only if a possible rival has replied.
-    if !replies.iter().any(|(_, reply)| may_be_rival(&home.cluster, reply)) {
+    if !replies.values().any(|reply| may_be_rival(&home.cluster, reply)) {
         return Ok(());
     }
     let predecessors = match stored_cluster(env, home).await {
@@ -233,22 +249,19 @@ async fn search(
         SystemClock.sleep(MAP_CHECK_EVERY).await;
     }
     let mut own_addresses = own_addresses(config);
+    let is_paused = || node.status().pause_seconds() > 0;
     for round in 0_u64.. {
         // The disk may be so old that it does not know the nodes that still run.
         let callers = node.foreign_callers();
         let addresses = BTreeSet::from_iter(known.keys().chain(&callers).cloned());
-        let (replies, status) = (
-            ask(&client, addresses.difference(&own_addresses), resolve).await,
-            node.status(),
-        );
+        let (status, next_round) = (node.brief_status(), SystemClock.now() + CHECK_EVERY);
         let own = OwnCluster {
             name: &status.cluster,
             id: status.cluster_id,
             predecessors: &status.predecessors,
         };
-        let (map, mut warning) = (node.map(), None);
-        let is_alone = map.nodes.len() <= 1;
-        for (address, reply) in &replies {
+        let (mut replies, mut warning) = (ask_all(&client, &addresses - &own_addresses), None);
+        while let Some((address, reply)) = &replies.next().await {
             let Some((rival, may_grant)) = rival_of(&own, reply) else {
                 continue;
             };
@@ -257,6 +270,7 @@ async fn search(
                 own_addresses.insert(address.clone());
                 continue;
             }
+            let map = node.map();
             if is_member(&map, address).await {
                 continue;
             }
@@ -264,7 +278,7 @@ async fn search(
             let why = explain(rival, address, data_dir);
             // In the first round, a rival ends this node even without a pause. Two nodes that start together both pass
             // the earlier check.
-            if may_grant && is_alone && (is_start && round == 0 || status.pause_seconds() > 0) {
+            if may_grant && map.nodes.len() <= 1 && (is_start && round == 0 || is_paused()) {
                 return Err(Failure::new(Exit::NeedsOperator, why));
             }
             tracing::error!("{why}");
@@ -273,14 +287,15 @@ async fn search(
             ));
         }
         warnings.set(Topic::SecondCluster, warning.as_deref());
-        let mut is_over = !is_alone && status.pause_seconds() == 0;
+        let map = node.map();
+        let mut is_over = map.nodes.len() > 1 && !is_paused();
         for (address, found) in &known {
             is_over = is_over && (!found || is_member(&map, address).await);
         }
         if is_over {
             break;
         }
-        await_next_round(node, &callers).await;
+        await_next_round(node, &callers, next_round).await;
     }
     // If the file stays, the next search deletes it.
     drop(fs::remove_file(data_dir.join(OLD_NODES)));
@@ -288,8 +303,7 @@ async fn search(
 }
 
 /// A node that is not among the `callers` is asked at once: a short pause may be over before [`CHECK_EVERY`].
-async fn await_next_round(node: &NodeHandle, callers: &[String]) {
-    let deadline = SystemClock.now() + CHECK_EVERY;
+async fn await_next_round(node: &NodeHandle, callers: &[String], deadline: Duration) {
     while SystemClock.now() < deadline && node.foreign_callers() == callers {
         SystemClock.sleep(CALLERS_CHECK_EVERY).await;
     }
@@ -356,24 +370,25 @@ mod tests {
         assert!(!is_member(&map, "127.0.0.1:3").await);
     }
 
-    /// Symptom: a node started beside a rival, because DNS did not reply for another address, or needed 2 s for the
-    /// name of the rival.
+    /// Symptom: a node started beside a rival, because DNS did not reply for another address.
     #[tokio::test(start_paused = true)]
-    async fn each_address_is_asked_after_its_lookup_even_if_another_lookup_hangs() {
-        let has_ended = std::cell::Cell::new(false);
-        let look_up = async |address: &str| {
-            if address == "127.0.0.1:1" {
-                std::future::pending::<()>().await;
-            }
-            SystemClock.sleep(LOOKUP_MAX - LOOKUP_SLOW).await;
-            has_ended.set(true);
-            BTreeSet::new()
+    async fn a_lookup_that_hangs_ends_at_its_limit() {
+        let client = Client::connect(["127.0.0.1:3"]).await.unwrap();
+        let reply = ask(&client, "127.0.0.1:1".to_owned(), std::future::pending()).await;
+        assert!(matches!(reply, Some((_, Err(_)))));
+    }
+
+    /// Symptom: each lookup of the name of a rival took 2 s, so the status request never reached it.
+    #[tokio::test(start_paused = true)]
+    async fn a_name_with_slow_lookups_is_also_asked_at_its_numeric_address() {
+        let rival = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let look_up = async {
+            SystemClock.sleep(2 * LOOKUP_SLOW).await;
+            BTreeSet::from([rival.local_addr().unwrap()])
         };
         let client = Client::connect(["127.0.0.1:3"]).await.unwrap();
-        let addresses = ["127.0.0.1:1", "127.0.0.1:2"].map(str::to_owned);
-        let replies = ask(&client, addresses.iter(), look_up).await;
-        assert!(replies.iter().map(|(address, _)| address).eq(&addresses));
-        assert!(has_ended.get());
+        ask(&client, "127.0.0.1:1".to_owned(), look_up).await;
+        assert!(rival.into_std().unwrap().accept().is_ok());
     }
 
     #[tokio::test]
