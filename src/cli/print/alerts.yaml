@@ -47,8 +47,7 @@ groups:
           description: "Do not stop it. Run `kapu backup`, and then do what its log says."
 
       - alert: KapuDiskHangs
-        expr: kapu_disk_hangs == 1
-        for: 1m
+        expr: avg_over_time(kapu_disk_hangs[2m]) > 0.25
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} does not complete writes or reads."
