@@ -119,6 +119,41 @@ fn read_clock(id: rustix::time::ClockId) -> Duration {
     Duration::new(seconds, nanoseconds)
 }
 
+/// The time of tokio. In a test with `start_paused`, it jumps to the next timer whenever all tasks wait.
+#[cfg(all(test, feature = "node"))]
+#[expect(clippy::disallowed_methods, reason = "this is a clock")]
+pub(crate) mod paused {
+    use std::sync::Arc;
+
+    use tokio::time::Instant;
+
+    use super::*;
+
+    struct PausedClock(Instant);
+
+    pub fn clock() -> Arc<dyn Clock> {
+        Arc::new(PausedClock(Instant::now()))
+    }
+
+    impl Clock for PausedClock {
+        fn now(&self) -> Duration {
+            self.0.elapsed()
+        }
+
+        fn now_with_suspend(&self) -> Duration {
+            self.now()
+        }
+
+        fn wall(&self) -> Duration {
+            SystemClock.wall()
+        }
+
+        fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+            Box::pin(tokio::time::sleep(duration))
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,47 +4,42 @@
 //! may be the old cluster, an empty one that its nodes have founded, or a second new one. An operator may restore or
 //! recover on all machines before any of them runs, so the new node looks again before it starts, and while it runs.
 
+mod look;
 mod old_cluster;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
-use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::stream::FuturesUnordered;
-use futures_util::{Stream, StreamExt as _};
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream::{self, FuturesUnordered};
 use tempfile::NamedTempFile;
-use tokio::net::lookup_host;
 
+use self::look::{Finding, OwnCluster, Rival, Sockets, ask, look_at, own_addresses, resolve, rival_of};
 pub use self::old_cluster::OldCluster;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::settings::ServeConfig;
 use crate::cli::warnings::Warnings;
 use crate::client::Client;
-use crate::clock::{Clock as _, SystemClock};
-use crate::config::NodeConfig;
+use crate::clock::{Clock, SystemClock};
 use crate::env::Env;
-use crate::error::CallError;
-use crate::map::ClusterMap;
 use crate::node::{NodeHandle, stored_cluster};
 use crate::security::Credentials;
-use crate::status::{NodeStatus, Topic};
+use crate::status::Topic;
 use crate::storage::{self, Home};
-use crate::types::ClusterId;
-use crate::wire::ONLY_FOR_PEERS;
 
 /// The file in the new data directory with the addresses.
 const OLD_NODES: &str = "old-nodes";
 /// Marks a line of that file: a rival was found at this address.
 const FOUND: &str = " found";
 const IF_BOTH_GRANTED: &str = "If both have granted locks, see \"Two clusters have run\" in OPERATIONS.md";
-/// How long a search waits for DNS. So this also limits the delay of a start.
-const LOOKUP_MAX: Duration = Duration::from_secs(5);
-/// A lookup that takes longer leaves too little time for a status request.
-const LOOKUP_SLOW: Duration = Duration::from_millis(500);
+/// How long a start waits for DNS. A resolver asks its second server after 5 s.
+const LOOKUP_MAX: Duration = Duration::from_secs(8);
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 const CALLERS_CHECK_EVERY: Duration = Duration::from_millis(100);
 const MAP_CHECK_EVERY: Duration = Duration::from_millis(10);
@@ -76,98 +71,6 @@ fn mark_found(data_dir: &Path, addresses: &mut Addresses, address: &str) {
     }
 }
 
-/// A node does not say its name if it has other certificates, or at its peer port. Then it counts as a rival.
-fn may_be_rival(name: &str, reply: &Result<NodeStatus, CallError>) -> bool {
-    match reply {
-        Ok(found) => found.cluster == name && found.cluster_id != ClusterId::default(),
-        Err(error) => error.unauthenticated().is_some() || error.reason() == ONLY_FOR_PEERS,
-    }
-}
-
-async fn resolve(address: &str) -> BTreeSet<SocketAddr> {
-    lookup_host(address).await.into_iter().flatten().collect()
-}
-
-/// Whether `address` leads to a node of `map`.
-async fn is_member(map: &ClusterMap, address: &str) -> bool {
-    if map.nodes.values().any(|node| node.client_address == address) {
-        return true;
-    }
-    // A node that is alone may not listen at its peer address.
-    if map.nodes.len() <= 1 {
-        return false;
-    }
-    // A peer port does not name its cluster, and the map may have another name for its host.
-    let sockets = resolve(address).await;
-    for node in map.nodes.values() {
-        if node.peer_address == address || !resolve(&node.peer_address).await.is_disjoint(&sockets) {
-            return true;
-        }
-    }
-    false
-}
-
-fn own_addresses(config: &NodeConfig) -> BTreeSet<String> {
-    let peer = config.peer_listen.is_some().then_some(&config.peer_address);
-    peer.into_iter().chain([&config.client_address]).cloned().collect()
-}
-
-/// Whether `address` is another name for one of `own`.
-async fn is_alias(own: &BTreeSet<String>, address: &str) -> bool {
-    let sockets = resolve(address).await;
-    for own in own {
-        if !resolve(own).await.is_disjoint(&sockets) {
-            return true;
-        }
-    }
-    false
-}
-
-/// Requests the status at `address`; `None` if that is not valid.
-///
-/// A status request has little time for DNS. So the name is looked up before, which fills the cache of the resolver, if
-/// there is one. Tests replace `look_up`.
-async fn ask(
-    client: &Client,
-    address: String,
-    look_up: impl Future<Output = BTreeSet<SocketAddr>>,
-) -> Option<(String, Result<NodeStatus, CallError>)> {
-    let (by_name, began) = (client.at([&address]).ok()?, SystemClock.now());
-    let sockets = tokio::select! {
-        biased;
-        sockets = look_up => sockets,
-        () = SystemClock.sleep(LOOKUP_MAX) => BTreeSet::new(),
-    };
-    let is_slow = SystemClock.now().saturating_sub(began) > LOOKUP_SLOW;
-    let (_, reply) = by_name.administrator().status().await.pop()?;
-    if is_slow && reply.is_err() {
-        // A certificate may not be valid for the numeric address, so a refusal there says nothing.
-        if let Ok(by_number) = client.at(sockets.iter().map(SocketAddr::to_string))
-            && let Some(found) = by_number
-                .administrator()
-                .status()
-                .await
-                .into_iter()
-                .find_map(|(_, reply)| reply.ok())
-        {
-            return Some((address, Ok(found)));
-        }
-        tracing::warn!(
-            "DNS is slow for {address}, so this node may miss a second cluster there; make sure that none runs"
-        );
-    }
-    Some((address, reply))
-}
-
-/// Asks all `addresses` at the same time, and returns each reply as it arrives, so that a slow name delays no other.
-fn ask_all(
-    client: &Client,
-    addresses: BTreeSet<String>,
-) -> impl Stream<Item = (String, Result<NodeStatus, CallError>)> + Unpin {
-    let ask_one = |address: String| ask(client, address.clone(), async move { resolve(&address).await });
-    FuturesUnordered::from_iter(addresses.into_iter().map(ask_one)).filter_map(std::future::ready)
-}
-
 /// Refuses the start of a restored or recovered node that is still alone, if a rival may grant locks. Call this before
 /// the node listens. Otherwise a recovered node that started earlier could find this node, and end in its place.
 pub async fn check_before_listening(
@@ -189,9 +92,14 @@ pub async fn check_before_listening(
     }
     let client = Client::connect_with([&config.node.client_address], credentials.clone()).await?;
     let others = &BTreeSet::from_iter(known.keys().cloned()) - &own_addresses(&config.node);
-    let replies: BTreeMap<_, _> = ask_all(&client, others).collect().await;
+    let ask_one = async |address: String| {
+        let sockets = in_time(&*env.clock, &address, resolve(&address)).await;
+        let reply = ask(&client, &home.cluster, &address, &sockets).await?;
+        Some((address, reply))
+    };
+    let replies = Vec::from_iter(join_all(others.into_iter().map(ask_one)).await.into_iter().flatten());
     // `stored_cluster` reads the log, so it is called only if a possible rival has replied.
-    if !replies.values().any(|reply| may_be_rival(&home.cluster, reply)) {
+    if replies.is_empty() {
         return Ok(());
     }
     let predecessors = match stored_cluster(env, home).await {
@@ -199,13 +107,12 @@ pub async fn check_before_listening(
         _ => return Ok(()),
     };
     let own = OwnCluster {
-        name: &home.cluster,
         id: home.cluster_id,
         predecessors: &predecessors,
     };
     for (address, reply) in replies {
-        if let Some((rival, may_grant)) = rival_of(&own, &reply)
-            && may_grant
+        if let Some(rival) = rival_of(&own, &reply)
+            && rival.may_grant
         {
             mark_found(&config.data_dir, &mut known, &address);
             let why = explain(rival, &address, &config.data_dir);
@@ -213,6 +120,20 @@ pub async fn check_before_listening(
         }
     }
     Ok(())
+}
+
+/// The result of `lookup`, or nothing after [`LOOKUP_MAX`].
+async fn in_time(clock: &dyn Clock, address: &str, lookup: impl Future<Output = Sockets>) -> Sockets {
+    tokio::select! {
+        biased;
+        sockets = lookup => sockets,
+        () = clock.sleep(LOOKUP_MAX) => {
+            tracing::warn!(
+                "DNS is slow for {address}, so this node may find a second cluster there too late; make sure that none runs"
+            );
+            Sockets::new()
+        }
+    }
 }
 
 /// Looks for rivals after a restore or a recovery, and whenever nodes of the old cluster have called this one. Call
@@ -225,8 +146,15 @@ pub async fn watch(node: NodeHandle, data_dir: &Path, credentials: Credentials, 
     loop {
         let is_successor = !node.map().predecessors.is_empty();
         let is_needed = data_dir.join(OLD_NODES).exists() || is_successor && !node.foreign_callers().is_empty();
-        if is_needed && let Err(failure) = search(&node, data_dir, credentials.clone(), warnings, is_start).await {
-            return failure;
+        if is_needed {
+            let client = match Client::connect_with([&node.config().client_address], credentials.clone()).await {
+                Ok(client) => client,
+                Err(error) => return error.into(),
+            };
+            let look = async |address: &str, was_found| look_at(&node, &client, address, was_found).await;
+            if let Err(failure) = search(&SystemClock, &node, data_dir, warnings, is_start, look).await {
+                return failure;
+            }
         }
         is_start = false;
         SystemClock.sleep(CHECK_EVERY).await;
@@ -234,85 +162,92 @@ pub async fn watch(node: NodeHandle, data_dir: &Path, credentials: Credentials, 
 }
 
 /// Looks for rivals until the pause is over, another node has joined this one, and each rival has become a member.
+///
+/// A round starts a `look` at each address, unless the last one still runs. No round waits for its looks, so a slow
+/// name delays no other.
 async fn search(
+    clock: &dyn Clock,
     node: &NodeHandle,
     data_dir: &Path,
-    credentials: Credentials,
     warnings: &Warnings,
-    is_start: bool,
+    mut is_start: bool,
+    look: impl AsyncFn(&str, bool) -> Finding,
 ) -> Result<(), Failure> {
-    let mut known = remembered(data_dir);
-    let config = node.config();
-    let client = Client::connect_with([&config.client_address], credentials).await?;
     // A recovered node starts with the map of the old cluster.
     while Some(node.map().cluster) != node.cluster() {
-        SystemClock.sleep(MAP_CHECK_EVERY).await;
+        clock.sleep(MAP_CHECK_EVERY).await;
     }
-    let mut own_addresses = own_addresses(config);
+    let (mut known, own) = (remembered(data_dir), own_addresses(node.config()));
+    let mut findings = BTreeMap::from_iter(own.into_iter().map(|address| (address, Finding::ThisNode)));
+    let (mut looks, mut running) = (FuturesUnordered::new(), BTreeSet::new());
+    let look = async |address: String, was_found, is_first| (look(&address, was_found).await, address, is_first);
+    let is_alone = || node.map().nodes.len() <= 1;
     let is_paused = || node.status().pause_seconds() > 0;
-    for round in 0_u64.. {
+    loop {
         // The disk may be so old that it does not know the nodes that still run.
         let callers = node.foreign_callers();
         let addresses = BTreeSet::from_iter(known.keys().chain(&callers).cloned());
-        let (status, next_round) = (node.brief_status(), SystemClock.now() + CHECK_EVERY);
-        let own = OwnCluster {
-            name: &status.cluster,
-            id: status.cluster_id,
-            predecessors: &status.predecessors,
-        };
-        let (mut replies, mut warning) = (ask_all(&client, &addresses - &own_addresses), None);
-        while let Some((address, reply)) = &replies.next().await {
-            let Some((rival, may_grant)) = rival_of(&own, reply) else {
-                continue;
+        findings.retain(|address, finding| addresses.contains(address) || *finding == Finding::ThisNode);
+        for address in &addresses {
+            if findings.get(address) != Some(&Finding::ThisNode) && running.insert(address.clone()) {
+                looks.push(look(address.clone(), known.get(address) == Some(&true), is_start));
+            }
+        }
+        is_start = false;
+        let next_round = await_next_round(clock, node, &callers);
+        let mut ended = pin!(looks.by_ref().chain(stream::pending()).take_until(next_round));
+        loop {
+            let is_harmless = |address| match findings.get(address) {
+                Some(Finding::ThisNode | Finding::Member) => true,
+                Some(Finding::Nothing) => known.get(address) != Some(&true),
+                Some(Finding::Rival(_)) | None => false,
             };
-            // This node may have refused its own request: at its peer port, or with --access and without TLS.
-            if reply.is_err() && is_alias(&own_addresses, address).await {
-                own_addresses.insert(address.clone());
-                continue;
+            if !is_alone() && !is_paused() && addresses.iter().chain(known.keys()).all(is_harmless) {
+                // If the file stays, the next search deletes it.
+                drop(fs::remove_file(data_dir.join(OLD_NODES)));
+                return Ok(());
             }
-            let map = node.map();
-            if is_member(&map, address).await {
-                continue;
+            let Some((finding, address, is_first)) = ended.next().await else {
+                break;
+            };
+            if let Finding::Rival(rival) = finding {
+                mark_found(data_dir, &mut known, &address);
+                let why = explain(rival, &address, data_dir);
+                // The first look ends this node even without a pause. Two nodes that start together both pass the
+                // earlier check.
+                if rival.may_grant && is_alone() && (is_first || is_paused()) {
+                    return Err(Failure::new(Exit::NeedsOperator, why));
+                }
+                tracing::error!("{why}");
             }
-            mark_found(data_dir, &mut known, address);
-            let why = explain(rival, address, data_dir);
-            // In the first round, a rival ends this node even without a pause. Two nodes that start together both pass
-            // the earlier check.
-            if may_grant && map.nodes.len() <= 1 && (is_start && round == 0 || is_paused()) {
-                return Err(Failure::new(Exit::NeedsOperator, why));
-            }
-            tracing::error!("{why}");
-            warning = Some(format!(
-                "{rival} runs at {address}, and may grant the same locks; see the log"
-            ));
+            running.remove(&address);
+            findings.insert(address, finding);
+            warnings.set(Topic::SecondCluster, warning(&findings).as_deref());
         }
-        warnings.set(Topic::SecondCluster, warning.as_deref());
-        let map = node.map();
-        let mut is_over = map.nodes.len() > 1 && !is_paused();
-        for (address, found) in &known {
-            is_over = is_over && (!found || is_member(&map, address).await);
-        }
-        if is_over {
-            break;
-        }
-        await_next_round(node, &callers, next_round).await;
     }
-    // If the file stays, the next search deletes it.
-    drop(fs::remove_file(data_dir.join(OLD_NODES)));
-    Ok(())
+}
+
+fn warning(findings: &BTreeMap<String, Finding>) -> Option<String> {
+    findings.iter().find_map(|(address, finding)| match finding {
+        Finding::Rival(Rival { kind, .. }) => Some(format!(
+            "{kind} runs at {address}, and may grant the same locks; see the log"
+        )),
+        _ => None,
+    })
 }
 
 /// A node that is not among the `callers` is asked at once: a short pause may be over before [`CHECK_EVERY`].
-async fn await_next_round(node: &NodeHandle, callers: &[String], deadline: Duration) {
-    while SystemClock.now() < deadline && node.foreign_callers() == callers {
-        SystemClock.sleep(CALLERS_CHECK_EVERY).await;
+async fn await_next_round(clock: &dyn Clock, node: &NodeHandle, callers: &[String]) {
+    let deadline = clock.now() + CHECK_EVERY;
+    while clock.now() < deadline && node.foreign_callers() == callers {
+        clock.sleep(CALLERS_CHECK_EVERY).await;
     }
 }
 
 /// Tells the operator about a `rival`, and what to do.
-fn explain(rival: &str, address: &str, data_dir: &Path) -> String {
+fn explain(Rival { kind, .. }: Rival, address: &str, data_dir: &Path) -> String {
     format!(
-        "this node was restored or recovered, but {rival} runs at {address}, and both may grant the same locks. Keep the cluster \
+        "this node was restored or recovered, but {kind} runs at {address}, and both may grant the same locks. Keep the cluster \
          that your clients have used last. Stop the other one, and disable its service. If both have ended, start only one of them \
          again. {IF_BOTH_GRANTED}. When you no longer need the data of the stopped \
          cluster, add its machines with empty data directories and --join. Only if no client can ever reach both: \
@@ -321,81 +256,93 @@ fn explain(rival: &str, address: &str, data_dir: &Path) -> String {
     )
 }
 
-/// The restored or recovered cluster that this node belongs to.
-struct OwnCluster<'a> {
-    name: &'a str,
-    id: ClusterId,
-    predecessors: &'a [ClusterId],
-}
-
-/// What kind of rival has sent `reply`, and whether it may grant locks now.
-fn rival_of(own: &OwnCluster, reply: &Result<NodeStatus, CallError>) -> Option<(&'static str, bool)> {
-    if !may_be_rival(own.name, reply) {
-        return None;
-    }
-    Some(match reply {
-        Ok(found) if found.cluster_id == own.id => return None,
-        Ok(found) if found.replicas().any(|replica| replica.leader.is_some()) => {
-            ("another cluster with its name", true)
-        }
-        // One old node that has booted again must not stop the new cluster.
-        Ok(found) => (
-            "a node of another cluster with its name",
-            !own.predecessors.contains(&found.cluster_id),
-        ),
-        // It may be harmless, but its reply is the same as that of a second cluster.
-        Err(error) if error.reason() == ONLY_FOR_PEERS => ("a second cluster, or a single old or empty node,", true),
-        Err(_) => ("a node of an unknown cluster, which refuses this one,", true),
-    })
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::map::MapNode;
-    use crate::types::NodeId;
+    use std::cell::Cell;
 
-    /// Symptom: a node that had joined at its old peer port, under a host name, was reported as a rival for ever.
-    #[tokio::test]
-    async fn a_member_is_recognized_at_its_peer_port_under_any_name() {
-        let node = |address: &str| MapNode {
-            peer_address: address.to_owned(),
-            ..MapNode::default()
+    use super::*;
+    use crate::clock::paused;
+    use crate::config::NodeConfig;
+    use crate::network::MemoryNetwork;
+    use crate::service;
+    use crate::types::{FencingToken, NodeId};
+
+    const RIVAL: Finding = Finding::Rival(Rival {
+        kind: "a rival",
+        may_grant: true,
+    });
+
+    /// The search of a single node without a pause, at its start. Its old addresses are `fast:1` and `slow:1`.
+    async fn search_with(warnings: &Warnings, look: impl AsyncFn(&str, bool) -> Finding) -> Result<(), Failure> {
+        let directory = tempfile::tempdir().unwrap();
+        let addresses = ["fast:1", "slow:1"].map(|address| (address.to_owned(), false));
+        store(directory.path(), &addresses.into()).unwrap();
+        let config = NodeConfig::voter(NodeId(1), &[(NodeId(1), "own:1".to_owned())].into());
+        let env = Env {
+            clock: paused::clock(),
+            ..Env::memory(&MemoryNetwork::default()).unwrap()
         };
-        let mut map = ClusterMap::default();
-        map.nodes.insert(NodeId(1), node("127.0.0.1:1"));
-        assert!(!is_member(&map, "127.0.0.1:1").await, "it may have no peer port");
-        map.nodes.insert(NodeId(2), node("localhost:2"));
-        assert!(is_member(&map, "127.0.0.1:2").await);
-        assert!(!is_member(&map, "127.0.0.1:3").await);
+        let node = service::start(env, config, FencingToken(1)).await.unwrap();
+        search(
+            &*paused::clock(),
+            &node.handle(),
+            directory.path(),
+            warnings,
+            true,
+            look,
+        )
+        .await
     }
 
     /// Symptom: a node started beside a rival, because DNS did not reply for another address.
     #[tokio::test(start_paused = true)]
-    async fn a_lookup_that_hangs_ends_at_its_limit() {
-        let client = Client::connect(["127.0.0.1:3"]).await.unwrap();
-        let reply = ask(&client, "127.0.0.1:1".to_owned(), std::future::pending()).await;
-        assert!(matches!(reply, Some((_, Err(_)))));
+    async fn a_lookup_that_hangs_delays_the_start_only_up_to_its_limit() {
+        assert!(
+            in_time(&*paused::clock(), "slow:1", std::future::pending())
+                .await
+                .is_empty()
+        );
     }
 
-    /// Symptom: each lookup of the name of a rival took 2 s, so the status request never reached it.
+    /// Symptom: two clusters granted the same locks until the lookup of a third address had ended.
     #[tokio::test(start_paused = true)]
-    async fn a_name_with_slow_lookups_is_also_asked_at_its_numeric_address() {
-        let rival = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let look_up = async {
-            SystemClock.sleep(2 * LOOKUP_SLOW).await;
-            BTreeSet::from([rival.local_addr().unwrap()])
+    async fn a_look_that_hangs_delays_no_other_and_is_not_repeated() {
+        let (warnings, fast, slow) = (Warnings::default(), Cell::new(0), Cell::new(0));
+        let look = async |address: &str, _| {
+            let count = if address == "slow:1" { &slow } else { &fast };
+            match (address, count.replace(count.get() + 1)) {
+                ("slow:1", _) => std::future::pending().await,
+                (_, 0 | 1) => Finding::Nothing,
+                _ => RIVAL,
+            }
         };
-        let client = Client::connect(["127.0.0.1:3"]).await.unwrap();
-        ask(&client, "127.0.0.1:1".to_owned(), look_up).await;
-        assert!(rival.into_std().unwrap().accept().is_ok());
+        let mut findings = warnings.findings.subscribe();
+        tokio::select! {
+            biased;
+            ended = search_with(&warnings, look) => panic!("a later rival is only reported: {ended:?}"),
+            _ = findings.wait_for(|findings| !findings.warnings.is_empty()) => {}
+            () = paused::clock().sleep(10 * CHECK_EVERY) => panic!("no warning"),
+        }
+        assert_eq!((fast.get(), slow.get()), (3, 1));
     }
 
-    #[tokio::test]
-    async fn this_node_is_recognized_under_any_name() {
-        let own = BTreeSet::from(["localhost:1".to_owned(), "localhost:2".to_owned()]);
-        assert!(is_alias(&own, "127.0.0.1:2").await);
-        assert!(!is_alias(&own, "127.0.0.1:3").await);
+    /// Symptom: a rival was never found, because each lookup of its name took longer than the limit.
+    #[tokio::test(start_paused = true)]
+    async fn a_rival_ends_the_node_however_long_the_first_look_takes() {
+        let look = async |address: &str, _| {
+            if address == "fast:1" {
+                return Finding::Nothing;
+            }
+            paused::clock().sleep(3 * LOOKUP_MAX).await;
+            RIVAL
+        };
+        let warnings = Warnings::default();
+        let failure = tokio::select! {
+            biased;
+            ended = search_with(&warnings, look) => ended.unwrap_err(),
+            () = paused::clock().sleep(10 * LOOKUP_MAX) => panic!("the node still runs"),
+        };
+        assert!(failure.message.contains("a rival runs at slow:1"), "{failure:?}");
     }
 
     /// Symptom: the node was restarted while its rival was down, and then stopped looking for it.

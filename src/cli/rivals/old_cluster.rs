@@ -7,7 +7,8 @@ use std::path::Path;
 
 use tokio::net::TcpStream;
 
-use super::{IF_BOTH_GRANTED, may_be_rival, remembered, store};
+use super::look::may_be_rival;
+use super::{IF_BOTH_GRANTED, remembered, store};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
 use crate::client::Client;
