@@ -104,10 +104,7 @@ fn low_replication(view: &ClusterView) -> Option<String> {
 
 /// Names the nodes that reply to this program, but not to a leader. Skips those that report the reason themselves.
 pub fn unreached_nodes(view: &ClusterView) -> Option<String> {
-    let is_up = |node: &NodeId| {
-        view.statuses()
-            .any(|status| status.node_id == *node && status.trouble().is_none())
-    };
+    let is_up = |node: &NodeId| view.status(*node).is_some_and(|status| status.trouble().is_none());
     let (leader, nodes) = view.leaders().find_map(|(leader, replica)| {
         let silent = replica.followers.iter().filter(|follower| !follower.is_live);
         let nodes: Vec<_> = silent.map(|follower| follower.node).filter(is_up).collect();
@@ -149,7 +146,7 @@ pub fn lacks_memory(view: &ClusterView, node: NodeId) -> Option<String> {
     let takers = view.members().filter(|info| !info.is_draining && !info.is_leaving);
     let mut zones: BTreeMap<_, _> = takers.map(|info| (info.node, &info.zone)).collect();
     zones.remove(&node)?;
-    let own = view.statuses().find(|status| status.node_id == node)?;
+    let own = view.status(node)?;
     zones.retain(|id, _| view.has_replied(*id));
     let (count, replication) = (zones.len() as u64, u64::from(own.replication));
     let zone_count = BTreeSet::from_iter(zones.values()).len() as u64;

@@ -418,8 +418,10 @@ impl NodeList {
             }
         }
         for (node, row) in &mut rows {
-            let status = view.statuses().find(|status| status.node_id == *node);
-            row.waits_for = status.and_then(|status| status.trouble()).map(str::to_owned);
+            row.waits_for = view
+                .status(*node)
+                .and_then(|status| status.trouble())
+                .map(str::to_owned);
             row.up_to_date = row.live && row.lacks.is_some_and(|lacks| lacks <= limits::CAUGHT_UP_ENTRIES_MAX);
         }
         Self {

@@ -69,8 +69,9 @@ pub async fn transfer(
             Failure::new(Exit::Unreachable, message)
         })?,
     };
-    let target = view.statuses().find(|status| Some(status.node_id) == to);
-    if let Some((to, reason)) = to.zip(target.and_then(|status| status.trouble())) {
+    if let Some(to) = to
+        && let Some(reason) = view.status(to).and_then(|status| status.trouble())
+    {
         note(format_args!("node {to} may be unable to lead: {reason}"));
     }
     let moved = async {
