@@ -160,7 +160,9 @@ async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> 
     tokio::select! {
         biased;
         _ = signals.next() => note("second signal: stopping immediately"),
-        () = SystemClock.sleep(STOP_MAX) => note(format_args!("the stop took longer than {STOP_MAX:?}: exiting")),
+        () = SystemClock.sleep(STOP_MAX) => note(format_args!(
+            "the stop took longer than {STOP_MAX:?}, so the disk may hang: exiting. No acknowledged request is lost"
+        )),
         () = async { tokio::join!(node.stop(), clients.stop()); } => tracing::info!("this node has stopped"),
     }
     result

@@ -134,7 +134,9 @@ pub enum AdminRefusal {
     #[error("node {0} is not a voter of this partition; `kapu partition list` shows its members")]
     NoVoter(NodeId),
     /// The chosen leader is not live.
-    #[error("node {0} does not reply to the leader of this partition; start it, or choose another voter")]
+    #[error(
+        "node {0} does not reply to the leader of this partition; choose another voter. `kapu status` shows whether the node is down or its disk hangs"
+    )]
     NotLive(NodeId),
     /// The leadership is already being transferred, for example because the node is stopping.
     #[error("another transfer of the leadership is in progress")]
