@@ -21,57 +21,29 @@ fn the_log_in_memory_conforms() {
     conformance::log_store(&mut || Arc::clone(&log) as _);
 }
 
-/// A store that keeps the order of its calls, but sorts the writes of each call by their partitions.
-#[derive(Default)]
-struct SortingLog(MemoryLog);
+enum Flaw {
+    /// It keeps the order of its calls, but sorts the writes of each call by their partitions.
+    SortsWrites,
+    /// A compaction overtakes each read of another thread than this one, which then gets no entries and no error.
+    HidesCompactions(ThreadId),
+}
 
-impl LogStore for SortingLog {
+struct FlawedLog(MemoryLog, Flaw);
+
+impl LogStore for FlawedLog {
     fn recover(&self, partition: PartitionId) -> Result<Recovered, StorageError> {
         self.0.recover(partition)
     }
 
     fn write(&self, mut writes: Vec<LogWrite>) {
-        writes.sort_by_key(|write| write.partition);
-        self.0.write(writes);
-    }
-
-    fn read(
-        &self,
-        partition: PartitionId,
-        first: Index,
-        last: Index,
-        bytes_max: usize,
-    ) -> Result<Vec<Entry>, StorageError> {
-        self.0.read(partition, first, last, bytes_max)
-    }
-
-    fn compact(&self, partition: PartitionId, through: Position) {
-        self.0.compact(partition, through);
-    }
-}
-
-/// With this store, a node would acknowledge entries that are not durable yet.
-#[test]
-#[should_panic(expected = "in the order in which they were given")]
-fn a_log_that_reorders_the_writes_of_one_call_does_not_conform() {
-    let log = Arc::new(SortingLog::default());
-    conformance::log_store(&mut || Arc::clone(&log) as _);
-}
-
-/// A store that lets a compaction overtake each read of another thread, and then returns no entries and no error.
-struct HidingLog(MemoryLog, ThreadId);
-
-impl LogStore for HidingLog {
-    fn recover(&self, partition: PartitionId) -> Result<Recovered, StorageError> {
-        self.0.recover(partition)
-    }
-
-    fn write(&self, writes: Vec<LogWrite>) {
+        if matches!(self.1, Flaw::SortsWrites) {
+            writes.sort_by_key(|write| write.partition);
+        }
         self.0.write(writes);
     }
 
     fn read(&self, partition: PartitionId, first: Index, last: Index, max: usize) -> Result<Vec<Entry>, StorageError> {
-        if thread::current().id() == self.1 {
+        if !matches!(self.1, Flaw::HidesCompactions(own) if own != thread::current().id()) {
             return self.0.read(partition, first, last, max);
         }
         while self.recover(partition)?.log.base.index < first {
@@ -85,11 +57,22 @@ impl LogStore for HidingLog {
     }
 }
 
+fn check_log_with(flaw: Flaw) {
+    let log = Arc::new(FlawedLog(MemoryLog::default(), flaw));
+    conformance::log_store(&mut || Arc::clone(&log) as _);
+}
+
+/// With this store, a node would acknowledge entries that are not durable yet.
+#[test]
+#[should_panic(expected = "in the order in which they were given")]
+fn a_log_that_reorders_the_writes_of_one_call_does_not_conform() {
+    check_log_with(Flaw::SortsWrites);
+}
+
 #[test]
 #[should_panic(expected = "beside a compaction has returned other entries")]
 fn a_log_that_hides_a_compaction_during_a_read_does_not_conform() {
-    let log = Arc::new(HidingLog(MemoryLog::default(), thread::current().id()));
-    conformance::log_store(&mut || Arc::clone(&log) as _);
+    check_log_with(Flaw::HidesCompactions(thread::current().id()));
 }
 
 #[test]
