@@ -207,13 +207,13 @@ impl Directory {
         member.is_some_and(|member| state.tick < member.impaired_until)
     }
 
-    /// Records that an event loop of this node has found a hung write.
+    /// Records that an event loop of this node has found a hung write to the log.
     pub fn record_hung_write(&self) {
         let mut state = self.lock();
         state.writes_hang_until = state.tick + self.election_ticks;
     }
 
-    /// Whether that has happened recently. Unlike [`Directory::own_disk_hangs`], this ignores hung reads.
+    /// Whether that has happened recently. Unlike [`Directory::own_disk_hangs`], this counts only writes to the log.
     pub fn own_writes_hang(&self) -> bool {
         let state = self.lock();
         state.tick < state.writes_hang_until

@@ -25,7 +25,7 @@ use crate::node::roster::NodeRoster;
 use crate::node::{Node, NodeFailure, NodeHandle, Running, StartError, checks, housekeeping, ticker};
 use crate::partition::actor::{OnFailure, OnMembers};
 use crate::partition::snapshots::SnapshotShared;
-use crate::partition::{Failure, Fetcher, Shared};
+use crate::partition::{Failure, Fetcher, Shared, WatchedState};
 use crate::raft::Membership;
 use crate::storage::{self, Fact, FailureHandler, Origin, PeerLife, Purpose, Remember, StorageError};
 use crate::types::{FeatureLevel, NodeId, PartitionId};
@@ -77,7 +77,7 @@ impl NodeBuilder {
             hybrid,
             fetcher: Fetcher::start(&env, &opened.log, on_failure(&failure)),
             log: opened.log,
-            state: opened.state,
+            state: WatchedState::new(opened.state, &env.clock).into(),
             outbound: Arc::clone(&exchange) as _,
             feed: self.feed.clone(),
             observer: self.observer,

@@ -2,15 +2,15 @@
 //!
 //! A node has one such thread. Its queue needs no limit of its own: a partition has one [`Fetch`] for each follower.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use crate::clock::Clock;
 use crate::env::Env;
 use crate::limits;
 use crate::partition::actor::OnFailure;
+use crate::partition::disk_work::DiskWork;
 use crate::partition::event::Event;
 use crate::partition::failure::PanicWatch;
 use crate::partition::mailbox::Mailbox;
@@ -22,25 +22,7 @@ use crate::types::{Index, PartitionId};
 #[derive(Clone)]
 pub struct Fetcher {
     queue: mpsc::UnboundedSender<(PartitionId, Fetch, Mailbox)>,
-    reading: Arc<Reading>,
-}
-
-/// The read in progress.
-struct Reading {
-    clock: Arc<dyn Clock>,
-    /// When it began; `None` between reads.
-    began: Mutex<Option<Duration>>,
-}
-
-impl Reading {
-    fn set(&self, is_reading: bool) {
-        *self.began.lock().unwrap_or_else(PoisonError::into_inner) = is_reading.then(|| self.clock.now());
-    }
-
-    fn took(&self) -> Option<Duration> {
-        let began = *self.began.lock().unwrap_or_else(PoisonError::into_inner);
-        began.map(|began| self.clock.now().saturating_sub(began))
-    }
+    reading: Arc<DiskWork>,
 }
 
 impl Fetcher {
@@ -48,10 +30,7 @@ impl Fetcher {
     #[must_use]
     pub fn start(env: &Env, log: &Arc<dyn LogStore>, on_failure: OnFailure) -> Self {
         let (queue, mut fetches) = mpsc::unbounded_channel::<(_, Fetch, Mailbox)>();
-        let reading = Arc::new(Reading {
-            clock: Arc::clone(&env.clock),
-            began: Mutex::new(None),
-        });
+        let reading = DiskWork::new(&env.clock);
         let fetcher = Self {
             queue,
             reading: Arc::clone(&reading),
@@ -60,15 +39,15 @@ impl Fetcher {
         let run = async move {
             let mut size = ReadSize::FIRST;
             while let Some((partition, fetch, mailbox)) = fetches.recv().await {
-                reading.set(true);
+                reading.begin();
                 disk.pace_read().await;
                 let Some(log) = log.upgrade() else { return };
                 let _watch = PanicWatch(partition, Arc::clone(&on_failure));
                 let last = fetch.last.min(Index(fetch.first.0 + size.0 - 1));
                 let read = log.read(partition, fetch.first, last, limits::APPEND_BYTES_MAX);
                 let count = read.as_ref().map_or(0, Vec::len) as u64;
-                size = size.after(count, reading.took().unwrap_or_default());
-                reading.set(false);
+                size = size.after(count, reading.stalled_for());
+                reading.end();
                 let read = read.map_err(Box::new);
                 mailbox.push(Event::Fetched { fetch, read });
             }
@@ -86,7 +65,7 @@ impl Fetcher {
     /// Whether one read takes too long. The time in the queue does not count: with many fetches, another leader would
     /// be no faster.
     pub(super) fn hangs(&self) -> bool {
-        self.reading.took().is_some_and(|took| took > limits::FETCH_TIME_MAX)
+        self.reading.stalled_for() > limits::FETCH_TIME_MAX
     }
 }
 

@@ -19,6 +19,7 @@
 
 pub mod actor;
 pub mod core;
+mod disk_work;
 pub mod event;
 pub mod event_loop;
 mod failure;
@@ -34,6 +35,7 @@ pub mod watches;
 
 pub use actor::{Actor, Outbound, Shared};
 pub use core::{AppliedEntry, Core, Effects, Flush, Members};
+pub use disk_work::WatchedState;
 pub use event::{AdminCallback, AdminRefusal, Event, Reply};
 pub use event_loop::EventLoop;
 pub use failure::Failure;

@@ -48,10 +48,10 @@ pub struct Sleep {
 
 /// The node heartbeats of one event loop.
 pub struct Heartbeats {
-    /// Whether any replica of the loop has found that writes hang.
+    /// Whether any replica of the loop has found that writes to the log hang.
     pub writes_hang: bool,
-    /// Whether a read for a follower hangs. The event loop sets this.
-    pub read_hangs: bool,
+    /// Whether a read for a follower or a write to the state store hangs. The event loop sets this.
+    pub other_work_hangs: bool,
     /// For all nodes.
     pub led: Arc<[Leadership]>,
     /// For each leader.
@@ -255,7 +255,7 @@ impl Sleepers {
         }
         Heartbeats {
             writes_hang: self.replicas.iter().any(|replica| replica.summary.writes_hang),
-            read_hangs: false,
+            other_work_hangs: false,
             led: led.into(),
             followed,
         }

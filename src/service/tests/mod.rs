@@ -1,5 +1,6 @@
 //! Lock requests to a node in memory, with each kind of error that it returns.
 
+mod disk;
 mod forwarding;
 mod limits;
 

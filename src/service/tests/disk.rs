@@ -1,0 +1,84 @@
+//! A node whose state store hangs.
+
+use std::sync::Mutex;
+
+use super::*;
+use crate::clock::paused;
+use crate::limits::STATE_WRITE_TIME_MAX;
+use crate::raft::Position;
+use crate::storage::memory::{self, MemoryState};
+use crate::storage::{
+    InstallWrite, Loaded, Opened, StageWrite, StateSnapshot, StateStore, StateWrite, StorageError, VisitRow,
+};
+
+/// Keeps the writes in `held`, as long as that is `Some`.
+struct HeldState {
+    state: MemoryState,
+    held: Mutex<Option<Vec<StateWrite>>>,
+}
+
+impl StateStore for HeldState {
+    fn load(&self, partition: PartitionId, row: &mut VisitRow<'_>) -> Result<Loaded, StorageError> {
+        self.state.load(partition, row)
+    }
+
+    fn write(&self, write: StateWrite) {
+        match &mut *self.held.lock().unwrap() {
+            Some(held) => held.push(write),
+            None => self.state.write(write),
+        }
+    }
+
+    fn snapshot(&self, _: PartitionId) -> Result<Box<dyn StateSnapshot>, StorageError> {
+        unreachable!("a single node sends no snapshots")
+    }
+
+    fn stage(&self, _: StageWrite) {
+        unreachable!("a single node receives no snapshots")
+    }
+
+    fn staged(&self, _: PartitionId, _: &mut VisitRow<'_>) -> Result<Option<Position>, StorageError> {
+        unreachable!("a single node receives no snapshots")
+    }
+
+    fn install(&self, _: InstallWrite) {
+        unreachable!("a single node receives no snapshots")
+    }
+}
+
+/// Symptom: the writes to `state.redb` hung and the log grew without a limit, but the node looked healthy.
+#[tokio::test(start_paused = true)]
+async fn a_node_whose_state_store_hangs_says_so_and_still_grants_locks() {
+    let (clock, world) = (paused::clock(), Env::memory(&MemoryNetwork::default()).unwrap());
+    let world = Env {
+        clock: Arc::clone(&clock),
+        ..world
+    };
+    let store = Arc::new(HeldState {
+        state: MemoryState::default(),
+        held: Some(Vec::new()).into(),
+    });
+    let config = NodeConfig::voter(NodeId(1), &BTreeMap::from([(NodeId(1), "node-1:1".to_owned())]));
+    let (state, machines) = (Arc::clone(&store), machines(FencingToken(1)));
+    let builder = Node::builder(world.clone(), config, move |partition| machines(partition));
+    let builder = builder.storage(move |identity, _| {
+        Ok(Opened {
+            state,
+            ..memory::open(&world, identity)
+        })
+    });
+    let node = builder.start().await.unwrap();
+    let locks = LockHandle::new(node.handle());
+
+    clock.sleep(STATE_WRITE_TIME_MAX / 2).await;
+    assert!(!locks.node().disk_hangs(), "a slow write is no reason");
+    clock.sleep(STATE_WRITE_TIME_MAX).await;
+    assert!(locks.node().disk_hangs() && locks.node().status().waits_for.contains("its disk"));
+    assert!(matches!(locks.request(try_lock("a")).await, Ok(Outcome::Locked { .. })));
+
+    let held = store.held.lock().unwrap().take().unwrap();
+    held.into_iter().for_each(|write| store.write(write));
+    clock.sleep(STATE_WRITE_TIME_MAX).await;
+    assert!(!locks.node().disk_hangs());
+    node.stop().await;
+}
