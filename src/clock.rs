@@ -145,7 +145,7 @@ pub(crate) mod paused {
         }
 
         fn wall(&self) -> Duration {
-            SystemClock.wall()
+            self.now()
         }
 
         fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {

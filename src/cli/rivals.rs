@@ -4,8 +4,9 @@
 //! may be the old cluster, an empty one that its nodes have founded, or a second new one. An operator may restore or
 //! recover on all machines before any of them runs, so the new node looks again before it starts, and while it runs.
 
-mod look;
 mod old_cluster;
+mod probe;
+mod search;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
@@ -17,11 +18,12 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
-use futures_util::stream::{self, FuturesUnordered};
+use futures_util::stream::FuturesUnordered;
 use tempfile::NamedTempFile;
 
-use self::look::{Finding, OwnCluster, Rival, Sockets, ask, look_at, own_addresses, resolve, rival_of};
 pub use self::old_cluster::OldCluster;
+use self::probe::{Finding, OwnCluster, Rival, own_addresses, rival_of};
+use self::search::{Probe, Search};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::settings::ServeConfig;
 use crate::cli::warnings::Warnings;
@@ -38,8 +40,8 @@ const OLD_NODES: &str = "old-nodes";
 /// Marks a line of that file: a rival was found at this address.
 const FOUND: &str = " found";
 const IF_BOTH_GRANTED: &str = "If both have granted locks, see \"Two clusters have run\" in OPERATIONS.md";
-/// How long a start waits for DNS. A resolver asks its second server after 5 s.
-const LOOKUP_MAX: Duration = Duration::from_secs(8);
+/// How long after the start the first probe of an address may end the node. It covers a slow lookup and a request.
+const START_PERIOD: Duration = probe::LOOKUP_MAX.saturating_add(Duration::from_secs(2));
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 const CALLERS_CHECK_EVERY: Duration = Duration::from_millis(100);
 const MAP_CHECK_EVERY: Duration = Duration::from_millis(10);
@@ -92,12 +94,11 @@ pub async fn check_before_listening(
     }
     let client = Client::connect_with([&config.node.client_address], credentials.clone()).await?;
     let others = &BTreeSet::from_iter(known.keys().cloned()) - &own_addresses(&config.node);
-    let ask_one = async |address: String| {
-        let sockets = in_time(&*env.clock, &address, resolve(&address)).await;
-        let reply = ask(&client, &home.cluster, &address, &sockets).await?;
+    let ask = async |address: String| {
+        let reply = probe::suspect_reply_in_time(&*env.clock, &client, &home.cluster, &address).await?;
         Some((address, reply))
     };
-    let replies = Vec::from_iter(join_all(others.into_iter().map(ask_one)).await.into_iter().flatten());
+    let replies = Vec::from_iter(join_all(others.into_iter().map(ask)).await.into_iter().flatten());
     // `stored_cluster` reads the log, so it is called only if a possible rival has replied.
     if replies.is_empty() {
         return Ok(());
@@ -122,20 +123,6 @@ pub async fn check_before_listening(
     Ok(())
 }
 
-/// The result of `lookup`, or nothing after [`LOOKUP_MAX`].
-async fn in_time(clock: &dyn Clock, address: &str, lookup: impl Future<Output = Sockets>) -> Sockets {
-    tokio::select! {
-        biased;
-        sockets = lookup => sockets,
-        () = clock.sleep(LOOKUP_MAX) => {
-            tracing::warn!(
-                "DNS is slow for {address}, so this node may find a second cluster there too late; make sure that none runs"
-            );
-            Sockets::new()
-        }
-    }
-}
-
 /// Looks for rivals after a restore or a recovery, and whenever nodes of the old cluster have called this one. Call
 /// this when the node listens, so that two nodes that start together cannot both miss the other.
 ///
@@ -151,8 +138,8 @@ pub async fn watch(node: NodeHandle, data_dir: &Path, credentials: Credentials, 
                 Ok(client) => client,
                 Err(error) => return error.into(),
             };
-            let look = async |address: &str, was_found| look_at(&node, &client, address, was_found).await;
-            if let Err(failure) = search(&SystemClock, &node, data_dir, warnings, is_start, look).await {
+            let find = async |probe: &Probe| probe::find(&node, &client, &probe.address, probe.was_found).await;
+            if let Err(failure) = search(&SystemClock, &node, data_dir, warnings, is_start, find).await {
                 return failure;
             }
         }
@@ -162,86 +149,64 @@ pub async fn watch(node: NodeHandle, data_dir: &Path, credentials: Credentials, 
 }
 
 /// Looks for rivals until the pause is over, another node has joined this one, and each rival has become a member.
-///
-/// A round starts a `look` at each address, unless the last one still runs. No round waits for its looks, so a slow
-/// name delays no other.
+/// Tests replace `find`.
 async fn search(
     clock: &dyn Clock,
     node: &NodeHandle,
     data_dir: &Path,
     warnings: &Warnings,
-    mut is_start: bool,
-    look: impl AsyncFn(&str, bool) -> Finding,
+    is_start: bool,
+    find: impl AsyncFn(&Probe) -> Finding,
 ) -> Result<(), Failure> {
     // A recovered node starts with the map of the old cluster.
     while Some(node.map().cluster) != node.cluster() {
         clock.sleep(MAP_CHECK_EVERY).await;
     }
-    let (mut known, own) = (remembered(data_dir), own_addresses(node.config()));
-    let mut findings = BTreeMap::from_iter(own.into_iter().map(|address| (address, Finding::ThisNode)));
-    let (mut looks, mut running) = (FuturesUnordered::new(), BTreeSet::new());
-    let look = async |address: String, was_found, is_first| (look(&address, was_found).await, address, is_first);
+    let mut search = Search::new(remembered(data_dir), own_addresses(node.config()));
+    let start_ends = clock.now() + if is_start { START_PERIOD } else { Duration::ZERO };
     let is_alone = || node.map().nodes.len() <= 1;
     let is_paused = || node.status().pause_seconds() > 0;
-    loop {
-        // The disk may be so old that it does not know the nodes that still run.
-        let callers = node.foreign_callers();
-        let addresses = BTreeSet::from_iter(known.keys().chain(&callers).cloned());
-        findings.retain(|address, finding| addresses.contains(address) || *finding == Finding::ThisNode);
-        for address in &addresses {
-            if findings.get(address) != Some(&Finding::ThisNode) && running.insert(address.clone()) {
-                looks.push(look(address.clone(), known.get(address) == Some(&true), is_start));
+    let may_end = || !is_alone() && !is_paused();
+    let run = async |probe: Probe| (find(&probe).await, probe);
+    let mut probes = FuturesUnordered::new();
+    // The disk may be so old that it does not know the nodes that still run, so its callers are probed too.
+    let mut next_round = pin!(await_round(clock, node, Vec::new(), Duration::ZERO));
+    while !(search.is_settled() && may_end()) {
+        tokio::select! {
+            biased;
+            callers = &mut next_round => {
+                probes.extend(search.start_round(&callers, may_end()).into_iter().map(run));
+                next_round.set(await_round(clock, node, callers, CHECK_EVERY));
             }
-        }
-        is_start = false;
-        let next_round = await_next_round(clock, node, &callers);
-        let mut ended = pin!(looks.by_ref().chain(stream::pending()).take_until(next_round));
-        loop {
-            let is_harmless = |address| match findings.get(address) {
-                Some(Finding::ThisNode | Finding::Member) => true,
-                Some(Finding::Nothing) => known.get(address) != Some(&true),
-                Some(Finding::Rival(_)) | None => false,
-            };
-            if !is_alone() && !is_paused() && addresses.iter().chain(known.keys()).all(is_harmless) {
-                // If the file stays, the next search deletes it.
-                drop(fs::remove_file(data_dir.join(OLD_NODES)));
-                return Ok(());
-            }
-            let Some((finding, address, is_first)) = ended.next().await else {
-                break;
-            };
-            if let Finding::Rival(rival) = finding {
-                mark_found(data_dir, &mut known, &address);
-                let why = explain(rival, &address, data_dir);
-                // The first look ends this node even without a pause. Two nodes that start together both pass the
-                // earlier check.
-                if rival.may_grant && is_alone() && (is_first || is_paused()) {
-                    return Err(Failure::new(Exit::NeedsOperator, why));
+            Some((finding, probe)) = probes.next() => {
+                if let Finding::Rival(rival) = finding {
+                    mark_found(data_dir, &mut search.known, &probe.address);
+                    let why = explain(rival, &probe.address, data_dir);
+                    // At the start, a rival ends this node even without a pause. Two nodes that start together both
+                    // pass the earlier check.
+                    let is_at_start = probe.is_first && clock.now() < start_ends;
+                    if rival.may_grant && is_alone() && (is_at_start || is_paused()) {
+                        return Err(Failure::new(Exit::NeedsOperator, why));
+                    }
+                    tracing::error!("{why}");
                 }
-                tracing::error!("{why}");
+                search.record(probe, finding);
+                warnings.set(Topic::SecondCluster, search.warning().as_deref());
             }
-            running.remove(&address);
-            findings.insert(address, finding);
-            warnings.set(Topic::SecondCluster, warning(&findings).as_deref());
         }
     }
+    // If the file stays, the next search deletes it.
+    drop(fs::remove_file(data_dir.join(OLD_NODES)));
+    Ok(())
 }
 
-fn warning(findings: &BTreeMap<String, Finding>) -> Option<String> {
-    findings.iter().find_map(|(address, finding)| match finding {
-        Finding::Rival(Rival { kind, .. }) => Some(format!(
-            "{kind} runs at {address}, and may grant the same locks; see the log"
-        )),
-        _ => None,
-    })
-}
-
-/// A node that is not among the `callers` is asked at once: a short pause may be over before [`CHECK_EVERY`].
-async fn await_next_round(clock: &dyn Clock, node: &NodeHandle, callers: &[String]) {
-    let deadline = clock.now() + CHECK_EVERY;
-    while clock.now() < deadline && node.foreign_callers() == callers {
+/// Returns the foreign callers after `delay`, or as soon as they differ from `known`: a short pause may be over before.
+async fn await_round(clock: &dyn Clock, node: &NodeHandle, known: Vec<String>, delay: Duration) -> Vec<String> {
+    let deadline = clock.now() + delay;
+    while clock.now() < deadline && node.foreign_callers() == known {
         clock.sleep(CALLERS_CHECK_EVERY).await;
     }
+    node.foreign_callers()
 }
 
 /// Tells the operator about a `rival`, and what to do.
@@ -258,7 +223,7 @@ fn explain(Rival { kind, .. }: Rival, address: &str, data_dir: &Path) -> String 
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
+    use std::sync::Arc;
 
     use super::*;
     use crate::clock::paused;
@@ -267,82 +232,59 @@ mod tests {
     use crate::service;
     use crate::types::{FencingToken, NodeId};
 
-    const RIVAL: Finding = Finding::Rival(Rival {
-        kind: "a rival",
-        may_grant: true,
-    });
-
-    /// The search of a single node without a pause, at its start. Its old addresses are `fast:1` and `slow:1`.
-    async fn search_with(warnings: &Warnings, look: impl AsyncFn(&str, bool) -> Finding) -> Result<(), Failure> {
-        let directory = tempfile::tempdir().unwrap();
-        let addresses = ["fast:1", "slow:1"].map(|address| (address.to_owned(), false));
+    /// Runs the search of a single node without a pause. The probe of one old address hangs. At the other one, a rival
+    /// runs from `appears` on, and each probe `takes` some time. Returns whether the node ends; otherwise it warns.
+    async fn ends_the_node(appears: Duration, takes: Duration) -> bool {
+        let (clock, warnings, directory) = (paused::clock(), Warnings::default(), tempfile::tempdir().unwrap());
+        let addresses = ["hung:1", "rival:1"].map(|address| (address.to_owned(), false));
         store(directory.path(), &addresses.into()).unwrap();
         let config = NodeConfig::voter(NodeId(1), &[(NodeId(1), "own:1".to_owned())].into());
         let env = Env {
-            clock: paused::clock(),
+            clock: Arc::clone(&clock),
             ..Env::memory(&MemoryNetwork::default()).unwrap()
         };
         let node = service::start(env, config, FencingToken(1)).await.unwrap();
-        search(
-            &*paused::clock(),
-            &node.handle(),
-            directory.path(),
-            warnings,
-            true,
-            look,
-        )
-        .await
-    }
-
-    /// Symptom: a node started beside a rival, because DNS did not reply for another address.
-    #[tokio::test(start_paused = true)]
-    async fn a_lookup_that_hangs_delays_the_start_only_up_to_its_limit() {
-        assert!(
-            in_time(&*paused::clock(), "slow:1", std::future::pending())
-                .await
-                .is_empty()
-        );
+        let find = async |probe: &Probe| {
+            if probe.address == "hung:1" {
+                std::future::pending::<()>().await;
+            }
+            clock.sleep(takes).await;
+            match clock.now() < appears {
+                true => Finding::NoRival,
+                false => Finding::Rival(Rival {
+                    kind: "a rival",
+                    may_grant: true,
+                }),
+            }
+        };
+        let (node, mut findings) = (node.handle(), warnings.findings.subscribe());
+        tokio::select! {
+            biased;
+            ended = search(&*clock, &node, directory.path(), &warnings, true, find) => {
+                assert!(ended.unwrap_err().message.contains("a rival runs at rival:1"));
+                true
+            }
+            _ = findings.wait_for(|findings| !findings.warnings.is_empty()) => false,
+            () = clock.sleep(appears + takes + 2 * CHECK_EVERY) => panic!("the rival was not found"),
+        }
     }
 
     /// Symptom: two clusters granted the same locks until the lookup of a third address had ended.
     #[tokio::test(start_paused = true)]
-    async fn a_look_that_hangs_delays_no_other_and_is_not_repeated() {
-        let (warnings, fast, slow) = (Warnings::default(), Cell::new(0), Cell::new(0));
-        let look = async |address: &str, _| {
-            let count = if address == "slow:1" { &slow } else { &fast };
-            match (address, count.replace(count.get() + 1)) {
-                ("slow:1", _) => std::future::pending().await,
-                (_, 0 | 1) => Finding::Nothing,
-                _ => RIVAL,
-            }
-        };
-        let mut findings = warnings.findings.subscribe();
-        tokio::select! {
-            biased;
-            ended = search_with(&warnings, look) => panic!("a later rival is only reported: {ended:?}"),
-            _ = findings.wait_for(|findings| !findings.warnings.is_empty()) => {}
-            () = paused::clock().sleep(10 * CHECK_EVERY) => panic!("no warning"),
-        }
-        assert_eq!((fast.get(), slow.get()), (3, 1));
+    async fn a_probe_that_hangs_delays_no_other() {
+        assert!(ends_the_node(Duration::ZERO, Duration::ZERO).await);
+        assert!(
+            !ends_the_node(CHECK_EVERY, Duration::ZERO).await,
+            "a later rival is only reported"
+        );
     }
 
-    /// Symptom: a rival was never found, because each lookup of its name took longer than the limit.
+    /// Symptom: a rival was never found, because each lookup of its name took more than 5 s. Without any limit, a
+    /// node that had granted locks for half a minute ended, and the rival that had just started ran on.
     #[tokio::test(start_paused = true)]
-    async fn a_rival_ends_the_node_however_long_the_first_look_takes() {
-        let look = async |address: &str, _| {
-            if address == "fast:1" {
-                return Finding::Nothing;
-            }
-            paused::clock().sleep(3 * LOOKUP_MAX).await;
-            RIVAL
-        };
-        let warnings = Warnings::default();
-        let failure = tokio::select! {
-            biased;
-            ended = search_with(&warnings, look) => ended.unwrap_err(),
-            () = paused::clock().sleep(10 * LOOKUP_MAX) => panic!("the node still runs"),
-        };
-        assert!(failure.message.contains("a rival runs at slow:1"), "{failure:?}");
+    async fn a_slow_probe_finds_a_rival_but_ends_the_node_only_at_its_start() {
+        assert!(ends_the_node(Duration::ZERO, probe::LOOKUP_MAX).await);
+        assert!(!ends_the_node(Duration::ZERO, 3 * START_PERIOD).await);
     }
 
     /// Symptom: the node was restarted while its rival was down, and then stopped looking for it.

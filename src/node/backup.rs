@@ -37,7 +37,7 @@ struct Copies {
 impl Backups {
     pub fn new(shared: &Shared, stopped: watch::Receiver<bool>) -> Self {
         Self {
-            state: Arc::downgrade(&shared.state) as _,
+            state: Arc::downgrade(&shared.state),
             spawn: Arc::clone(&shared.spawn),
             stopped,
             copies: Mutex::default(),

@@ -17,7 +17,6 @@ use crate::partition::mailbox::Inbox;
 use crate::partition::room::StateBytes;
 use crate::partition::{Actor, Core, EventLoop, Mailbox, Shared};
 use crate::raft::{self, EntryReader, Membership, Position, Raft};
-use crate::storage::StateStore as _;
 use crate::storage::{self, LogStore, StorageError};
 use crate::types::{Index, NodeId, PartitionId};
 

@@ -14,7 +14,6 @@ use crate::events::{Feed, NodeEvent};
 use crate::hlc::SharedHybridClock;
 use crate::metrics::Metrics;
 use crate::partition::core::{AppliedEntry, Core, Effects, Flush, Members};
-use crate::partition::disk_work::WatchedState;
 use crate::partition::event::Event;
 use crate::partition::event_loop::{LoopWrites, SharedEffects};
 use crate::partition::failure::Failure;
@@ -27,7 +26,7 @@ use crate::partition::snapshots::{SnapshotShared, SnapshotTasks};
 use crate::raft::sleep::Contact;
 use crate::raft::{Message, Role};
 use crate::status::PartitionStatus;
-use crate::storage::{InstallWrite, LogStore, StateMark, StateStore as _, StateWrite};
+use crate::storage::{InstallWrite, LogStore, StateMark, StateStore, StateWrite};
 use crate::types::{Index, NodeId, PartitionId, Term};
 
 /// Sends messages to peers. Never blocks; may drop messages.
@@ -51,7 +50,7 @@ pub struct Shared {
     /// Reads old entries from the log store.
     pub fetcher: Fetcher,
     /// The state store.
-    pub state: Arc<WatchedState>,
+    pub state: Arc<dyn StateStore>,
     /// The connections to the peers.
     pub outbound: Arc<dyn Outbound>,
     /// The event feed of the node.

@@ -1,4 +1,6 @@
 //! The check of `kapu restore` and `kapu recover`: no rival may run at the addresses of the old cluster.
+//!
+//! It asks by name, so slow DNS can hide a rival here. The start of the new node waits longer for DNS.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::DirBuilder;
@@ -7,7 +9,7 @@ use std::path::Path;
 
 use tokio::net::TcpStream;
 
-use super::look::may_be_rival;
+use super::probe::may_be_rival;
 use super::{IF_BOTH_GRANTED, remembered, store};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;

@@ -13,7 +13,7 @@ use crate::partition::event::Event;
 use crate::partition::failure::Failure;
 use crate::partition::mailbox::Mailbox;
 use crate::raft::{Position, SnapshotRows};
-use crate::storage::{StateStore as _, StorageError};
+use crate::storage::StorageError;
 use crate::types::PartitionId;
 
 /// The objects that all partitions of a node share for snapshots.
@@ -95,7 +95,7 @@ impl SnapshotTasks {
         let receiver = receive::Receiver {
             partition,
             at,
-            state: Arc::clone(&shared.state) as _,
+            state: Arc::clone(&shared.state),
             mailbox: mailbox.clone(),
         };
         let new_machine = Arc::clone(&shared.snapshots.new_machine);
