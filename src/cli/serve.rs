@@ -161,7 +161,7 @@ async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> 
         biased;
         _ = signals.next() => note("second signal: stopping immediately"),
         () = SystemClock.sleep(STOP_MAX) => note(format_args!(
-            "the stop took longer than {STOP_MAX:?}, so the disk may hang: exiting. No acknowledged request is lost"
+            "the stop took longer than {STOP_MAX:?}; exiting now. No acknowledged request is lost. Check whether the disk hangs (`dmesg`)"
         )),
         () = async { tokio::join!(node.stop(), clients.stop()); } => tracing::info!("this node has stopped"),
     }

@@ -33,7 +33,7 @@ struct State {
     /// By partition.
     claims: Vec<Claim>,
     members: BTreeMap<NodeId, Member>,
-    /// Before this tick, the writes of this node count as hung.
+    /// Before this tick, the writes to the log of this node count as hung.
     writes_hang_until: u64,
 }
 

@@ -253,7 +253,7 @@ impl Node {
             if partitions > 0 {
                 tracing::warn!(
                     partitions,
-                    "other nodes do not reply or report a problem, so partitions may have no majority without this node. They then grant no locks until a node returns"
+                    "other nodes are unreachable or their disks hang, so partitions may have no majority without this node. They then grant no locks until a node returns"
                 );
             }
             let timeout = self.handle.0.config.hand_over_timeout();

@@ -11,70 +11,78 @@ use crate::storage::{
 };
 use crate::types::PartitionId;
 
-/// Reads or writes that have begun, and have not ended.
-pub(super) struct DiskWork {
+/// The reads or the writes that are in progress.
+pub struct DiskWork {
     clock: Arc<dyn Clock>,
-    open: Mutex<Open>,
+    limit: Duration,
+    in_flight: Mutex<InFlight>,
 }
 
 #[derive(Default)]
-struct Open {
+struct InFlight {
     count: usize,
-    /// When the last one has ended, or when the first one has begun after a time without work.
-    since: Duration,
+    /// The time of the last completion, or of the last `begin` while idle.
+    last_progress: Duration,
 }
 
 impl DiskWork {
-    pub fn new(clock: &Arc<dyn Clock>) -> Arc<Self> {
-        let (clock, open) = (Arc::clone(clock), Mutex::default());
-        Arc::new(Self { clock, open })
+    /// Work that hangs if it makes no progress for longer than `limit`.
+    pub(super) fn new(clock: &Arc<dyn Clock>, limit: Duration) -> Arc<Self> {
+        let (clock, in_flight) = (Arc::clone(clock), Mutex::default());
+        Arc::new(Self {
+            clock,
+            limit,
+            in_flight,
+        })
     }
 
-    pub fn begin(&self) {
-        let mut open = self.lock();
-        if open.count == 0 {
-            open.since = self.clock.now();
+    pub(super) fn begin(&self) {
+        let mut in_flight = self.lock();
+        if in_flight.count == 0 {
+            in_flight.last_progress = self.clock.now();
         }
-        open.count += 1;
+        in_flight.count += 1;
     }
 
-    pub fn end(&self) {
-        let mut open = self.lock();
-        (open.count, open.since) = (open.count - 1, self.clock.now());
+    pub(super) fn end(&self) {
+        let mut in_flight = self.lock();
+        in_flight.count -= 1;
+        in_flight.last_progress = self.clock.now();
     }
 
-    /// For how long there has been work, and none of it has ended.
-    pub fn stalled_for(&self) -> Duration {
+    /// The time since the last progress; zero if idle.
+    pub(super) fn stalled_for(&self) -> Duration {
         match *self.lock() {
-            Open { count: 0, .. } => Duration::ZERO,
-            Open { since, .. } => self.clock.now().saturating_sub(since),
+            InFlight { count: 0, .. } => Duration::ZERO,
+            InFlight { last_progress, .. } => self.clock.now().saturating_sub(last_progress),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Open> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Passes all calls to a state store, and notices if its writes hang. No request waits for them, but the log grows.
-pub struct WatchedState {
-    store: Arc<dyn StateStore>,
-    writes: Arc<DiskWork>,
-}
-
-impl WatchedState {
-    /// Wraps `store`.
-    #[must_use]
-    pub fn new(store: Arc<dyn StateStore>, clock: &Arc<dyn Clock>) -> Self {
-        let writes = DiskWork::new(clock);
-        Self { store, writes }
     }
 
     pub(super) fn hangs(&self) -> bool {
-        self.writes.stalled_for() > limits::STATE_WRITE_TIME_MAX
+        self.stalled_for() > self.limit
     }
 
-    fn watch(&self, done: Completion) -> Completion {
+    fn lock(&self) -> MutexGuard<'_, InFlight> {
+        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Passes all calls to a state store, and times its writes. No request waits for them, but if they hang, the log grows.
+pub struct TimedStateStore {
+    store: Arc<dyn StateStore>,
+    /// Its writes.
+    pub writes: Arc<DiskWork>,
+}
+
+impl TimedStateStore {
+    /// Wraps `store`.
+    #[must_use]
+    pub fn new(store: Arc<dyn StateStore>, clock: &Arc<dyn Clock>) -> Self {
+        let writes = DiskWork::new(clock, limits::STATE_WRITE_TIME_MAX);
+        Self { store, writes }
+    }
+
+    fn timed(&self, done: Completion) -> Completion {
         let writes = Arc::clone(&self.writes);
         writes.begin();
         Box::new(move || {
@@ -84,13 +92,13 @@ impl WatchedState {
     }
 }
 
-impl StateStore for WatchedState {
+impl StateStore for TimedStateStore {
     fn load(&self, partition: PartitionId, row: &mut VisitRow<'_>) -> Result<Loaded, StorageError> {
         self.store.load(partition, row)
     }
 
     fn write(&self, write: StateWrite) {
-        let done = self.watch(write.done);
+        let done = self.timed(write.done);
         self.store.write(StateWrite { done, ..write });
     }
 
@@ -99,7 +107,7 @@ impl StateStore for WatchedState {
     }
 
     fn stage(&self, write: StageWrite) {
-        let done = self.watch(write.done);
+        let done = self.timed(write.done);
         self.store.stage(StageWrite { done, ..write });
     }
 
@@ -108,7 +116,7 @@ impl StateStore for WatchedState {
     }
 
     fn install(&self, write: InstallWrite) {
-        let done = self.watch(write.done);
+        let done = self.timed(write.done);
         self.store.install(InstallWrite { done, ..write });
     }
 }
@@ -120,12 +128,20 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_the_time_without_progress_counts() {
-        let work = DiskWork::new(&paused::clock());
-        let (begin, end) = (DiskWork::begin as fn(&DiskWork), DiskWork::end as fn(&DiskWork));
-        for (step, seconds) in [(begin, 1), (begin, 2), (end, 1), (end, 0), (begin, 1)] {
-            step(&work);
+        let work = DiskWork::new(&paused::clock(), Duration::from_secs(1));
+        let a_second_later = async || {
             work.clock.sleep(Duration::from_secs(1)).await;
-            assert_eq!(work.stalled_for().as_secs(), seconds);
-        }
+            (work.stalled_for().as_secs(), work.hangs())
+        };
+        work.begin();
+        assert_eq!(a_second_later().await, (1, false), "at the limit");
+        work.begin();
+        assert_eq!(a_second_later().await, (2, true), "more work is no progress");
+        work.end();
+        assert_eq!(a_second_later().await, (1, false), "a completion is progress");
+        work.end();
+        assert_eq!(a_second_later().await, (0, false), "idle");
+        work.begin();
+        assert_eq!(a_second_later().await, (1, false), "idle time does not count");
     }
 }

@@ -30,7 +30,7 @@ impl Fetcher {
     #[must_use]
     pub fn start(env: &Env, log: &Arc<dyn LogStore>, on_failure: OnFailure) -> Self {
         let (queue, mut fetches) = mpsc::unbounded_channel::<(_, Fetch, Mailbox)>();
-        let reading = DiskWork::new(&env.clock);
+        let reading = DiskWork::new(&env.clock, limits::FETCH_TIME_MAX);
         let fetcher = Self {
             queue,
             reading: Arc::clone(&reading),
@@ -65,7 +65,7 @@ impl Fetcher {
     /// Whether one read takes too long. The time in the queue does not count: with many fetches, another leader would
     /// be no faster.
     pub(super) fn hangs(&self) -> bool {
-        self.reading.stalled_for() > limits::FETCH_TIME_MAX
+        self.reading.hangs()
     }
 }
 

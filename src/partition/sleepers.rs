@@ -50,8 +50,8 @@ pub struct Sleep {
 pub struct Heartbeats {
     /// Whether any replica of the loop has found that writes to the log hang.
     pub writes_hang: bool,
-    /// Whether a read for a follower or a write to the state store hangs. The event loop sets this.
-    pub other_work_hangs: bool,
+    /// Whether these, a read for a follower, or the writes to the state store hang. The event loop sets this.
+    pub disk_hangs: bool,
     /// For all nodes.
     pub led: Arc<[Leadership]>,
     /// For each leader.
@@ -255,7 +255,7 @@ impl Sleepers {
         }
         Heartbeats {
             writes_hang: self.replicas.iter().any(|replica| replica.summary.writes_hang),
-            other_work_hangs: false,
+            disk_hangs: false,
             led: led.into(),
             followed,
         }

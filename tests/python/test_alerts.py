@@ -10,8 +10,8 @@ import pytest
 from nodes import kapu
 
 GIB, DAY = 2**30, 86400
-# For each alert: the minute at which it must fire, and its series. Each series has a healthy and a faulty course:
-# a constant, or `start+step` with a step for each minute. `None` means that the series is missing.
+# For each alert: the minute at which it must fire, and its series. Each series is a pair (healthy values, faulty
+# values). Values are a constant, or `start+step` with a step for each minute. `None` means that the series is missing.
 CASES = {
     "ClusterDown": (2, {"up": (1, 0), "kapu_ready": (1, None)}),
     "NoLeader": (2, {"kapu_leaderless_partitions": (0, 1)}),
@@ -53,10 +53,10 @@ CASES = {
 
 
 def scenario(alert, is_faulty):
-    minute, courses = CASES[alert]
+    minute, pairs = CASES[alert]
     series = []
-    for name, course in courses.items():
-        (metric, *labels), values = name.split(" "), course[is_faulty]
+    for name, pair in pairs.items():
+        (metric, *labels), values = name.split(" "), pair[is_faulty]
         labels = ",".join(['job="kapu"', 'instance="a"', *labels])
         if values is not None:
             series.append({"series": f"{metric}{{{labels}}}", "values": f"{values}x{minute}"})

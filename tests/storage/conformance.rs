@@ -28,23 +28,27 @@ enum Flaw {
     HidesCompactions(ThreadId),
 }
 
-struct FlawedLog(MemoryLog, Flaw);
+struct FlawedLog {
+    log: MemoryLog,
+    flaw: Flaw,
+}
 
 impl LogStore for FlawedLog {
     fn recover(&self, partition: PartitionId) -> Result<Recovered, StorageError> {
-        self.0.recover(partition)
+        self.log.recover(partition)
     }
 
     fn write(&self, mut writes: Vec<LogWrite>) {
-        if matches!(self.1, Flaw::SortsWrites) {
+        if matches!(self.flaw, Flaw::SortsWrites) {
             writes.sort_by_key(|write| write.partition);
         }
-        self.0.write(writes);
+        self.log.write(writes);
     }
 
     fn read(&self, partition: PartitionId, first: Index, last: Index, max: usize) -> Result<Vec<Entry>, StorageError> {
-        if !matches!(self.1, Flaw::HidesCompactions(own) if own != thread::current().id()) {
-            return self.0.read(partition, first, last, max);
+        let hides = matches!(self.flaw, Flaw::HidesCompactions(own) if own != thread::current().id());
+        if !hides {
+            return self.log.read(partition, first, last, max);
         }
         while self.recover(partition)?.log.base.index < first {
             thread::yield_now();
@@ -53,12 +57,15 @@ impl LogStore for FlawedLog {
     }
 
     fn compact(&self, partition: PartitionId, through: Position) {
-        self.0.compact(partition, through);
+        self.log.compact(partition, through);
     }
 }
 
 fn check_log_with(flaw: Flaw) {
-    let log = Arc::new(FlawedLog(MemoryLog::default(), flaw));
+    let log = Arc::new(FlawedLog {
+        log: MemoryLog::default(),
+        flaw,
+    });
     conformance::log_store(&mut || Arc::clone(&log) as _);
 }
 
