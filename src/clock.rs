@@ -124,10 +124,11 @@ fn read_clock(id: rustix::time::ClockId) -> Duration {
 #[expect(clippy::disallowed_methods, reason = "this is a clock")]
 pub(crate) mod paused {
     use std::sync::Arc;
+    use std::time::Duration;
 
     use tokio::time::Instant;
 
-    use super::*;
+    use crate::clock::{BoxFuture, Clock};
 
     struct PausedClock(Instant);
 

@@ -40,7 +40,8 @@ const OLD_NODES: &str = "old-nodes";
 /// Marks a line of that file: a rival was found at this address.
 const FOUND: &str = " found";
 const IF_BOTH_GRANTED: &str = "If both have granted locks, see \"Two clusters have run\" in OPERATIONS.md";
-/// How long after the start the first probe of an address may end the node. It covers a slow lookup and a request.
+/// How long after the start the reply to the first probe of an address may end the node. This covers a slow
+/// lookup and a request.
 const START_PERIOD: Duration = probe::LOOKUP_MAX.saturating_add(Duration::from_secs(2));
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 const CALLERS_CHECK_EVERY: Duration = Duration::from_millis(100);
@@ -138,7 +139,8 @@ pub async fn watch(node: NodeHandle, data_dir: &Path, credentials: Credentials, 
                 Ok(client) => client,
                 Err(error) => return error.into(),
             };
-            let find = async |probe: &Probe| probe::find(&node, &client, &probe.address, probe.was_found).await;
+            let find =
+                async |probe: &Probe| probe::find(&SystemClock, &node, &client, &probe.address, probe.was_found).await;
             if let Err(failure) = search(&SystemClock, &node, data_dir, warnings, is_start, find).await {
                 return failure;
             }
@@ -179,12 +181,12 @@ async fn search(
                 next_round.set(await_round(clock, node, callers, CHECK_EVERY));
             }
             Some((finding, probe)) = probes.next() => {
-                if let Finding::Rival(rival) = finding {
+                if let Finding::Rival { rival, at } = finding {
                     mark_found(data_dir, &mut search.known, &probe.address);
                     let why = explain(rival, &probe.address, data_dir);
                     // At the start, a rival ends this node even without a pause. Two nodes that start together both
                     // pass the earlier check.
-                    let is_at_start = probe.is_first && clock.now() < start_ends;
+                    let is_at_start = probe.is_first && at < start_ends;
                     if rival.may_grant && is_alone() && (is_at_start || is_paused()) {
                         return Err(Failure::new(Exit::NeedsOperator, why));
                     }
@@ -251,10 +253,13 @@ mod tests {
             clock.sleep(takes).await;
             match clock.now() < appears {
                 true => Finding::NoRival,
-                false => Finding::Rival(Rival {
-                    kind: "a rival",
-                    may_grant: true,
-                }),
+                false => Finding::Rival {
+                    rival: Rival {
+                        kind: "a rival",
+                        may_grant: true,
+                    },
+                    at: clock.now(),
+                },
             }
         };
         let (node, mut findings) = (node.handle(), warnings.findings.subscribe());

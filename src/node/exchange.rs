@@ -90,7 +90,7 @@ impl Outbound for Exchange {
         &self,
         Heartbeats {
             writes_hang,
-            disk_hangs,
+            read_hangs,
             led,
             mut followed,
         }: Heartbeats,
@@ -98,6 +98,7 @@ impl Outbound for Exchange {
         if writes_hang {
             self.directory.record_hung_write();
         }
+        let disk_hangs = writes_hang || read_hangs;
         self.directory.record(self.own, &led, disk_hangs);
         let moved = self.roster.next_moved(|node| self.directory.hears(node));
         let message = |to| {

@@ -14,7 +14,6 @@ use crate::events::{Feed, NodeEvent};
 use crate::hlc::SharedHybridClock;
 use crate::metrics::Metrics;
 use crate::partition::core::{AppliedEntry, Core, Effects, Flush, Members};
-use crate::partition::disk_work::DiskWork;
 use crate::partition::event::Event;
 use crate::partition::event_loop::{LoopWrites, SharedEffects};
 use crate::partition::failure::Failure;
@@ -52,8 +51,6 @@ pub struct Shared {
     pub fetcher: Fetcher,
     /// The state store.
     pub state: Arc<dyn StateStore>,
-    /// Its writes in progress.
-    pub state_writes: Arc<DiskWork>,
     /// The connections to the peers.
     pub outbound: Arc<dyn Outbound>,
     /// The event feed of the node.

@@ -174,7 +174,7 @@ impl EventLoop {
         let (events, heartbeats) = self.sleepers.tick(self.shared.clock.now_with_suspend(), writes_hang);
         events.into_iter().for_each(|(slot, event)| self.push(slot, event));
         if let Some(mut heartbeats) = heartbeats {
-            heartbeats.disk_hangs = heartbeats.writes_hang || fetch_hangs || self.shared.state_writes.hangs();
+            heartbeats.read_hangs = fetch_hangs;
             self.shared.outbound.send_heartbeats(heartbeats);
         }
     }

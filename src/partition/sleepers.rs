@@ -48,10 +48,10 @@ pub struct Sleep {
 
 /// The node heartbeats of one event loop.
 pub struct Heartbeats {
-    /// Whether any replica of the loop has found that writes to the log hang.
+    /// Whether any replica of the loop has found that writes hang.
     pub writes_hang: bool,
-    /// Whether these, a read for a follower, or the writes to the state store hang. The event loop sets this.
-    pub disk_hangs: bool,
+    /// Whether a read for a follower hangs. The event loop sets this.
+    pub read_hangs: bool,
     /// For all nodes.
     pub led: Arc<[Leadership]>,
     /// For each leader.
@@ -255,7 +255,7 @@ impl Sleepers {
         }
         Heartbeats {
             writes_hang: self.replicas.iter().any(|replica| replica.summary.writes_hang),
-            disk_hangs: false,
+            read_hangs: false,
             led: led.into(),
             followed,
         }

@@ -1,6 +1,6 @@
-//! The probe of one old address: what runs there?
+//! Finds out what runs at one old address.
 //!
-//! The name is resolved once, and its numeric addresses are asked, because a status request has little time for DNS.
+//! A status request has little time for DNS. So the name is resolved first, and its numeric addresses are asked too.
 //! That also works with TLS, which verifies the node name and not the address.
 
 use std::collections::BTreeSet;
@@ -25,6 +25,7 @@ use crate::wire::ONLY_FOR_PEERS;
 
 /// How long a start waits for DNS. A resolver asks its second server after 5 s.
 pub const LOOKUP_MAX: Duration = Duration::from_secs(8);
+pub const IF_UNCHECKED: &str = "It keeps trying. Unless that machine is gone, make sure that no node of another cluster runs there: it could grant the same locks";
 
 /// The numeric addresses of a name.
 type SocketAddrs = BTreeSet<SocketAddr>;
@@ -39,7 +40,11 @@ pub enum Finding {
     ThisNode,
     /// The address of a suspected rival belongs to a member of this cluster.
     Member,
-    Rival(Rival),
+    Rival {
+        rival: Rival,
+        /// When it has replied.
+        at: Duration,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,28 +62,35 @@ pub struct OwnCluster<'a> {
 }
 
 /// Finds out what runs at `address`. `was_found` says whether a rival was there before.
-pub async fn find(node: &NodeHandle, client: &Client, address: &str, was_found: bool) -> Finding {
+pub async fn find(clock: &dyn Clock, node: &NodeHandle, client: &Client, address: &str, was_found: bool) -> Finding {
     let sockets = resolve(address).await;
-    let reply = suspect_reply(client, &node.config().cluster, address, &sockets).await;
+    // The connection to a known rival may still work without DNS.
+    if sockets.is_empty() && !was_found {
+        return Finding::Unresolved;
+    }
+    let status = node.brief_status();
+    let own = OwnCluster {
+        id: status.cluster_id,
+        predecessors: &status.predecessors,
+    };
+    let judge = |reply: Reply| {
+        let rival = rival_of(&own, &reply).filter(|_| may_be_rival(&status.cluster, &reply))?;
+        Some((Finding::Rival { rival, at: clock.now() }, reply.is_err()))
+    };
+    let found = first_reply(client, address, &sockets, judge).await;
     // This node may have refused its own request: at its peer port, or with --access and without TLS.
-    if matches!(reply, Some(Err(_))) && any_leads_to(&own_addresses(node.config()), &sockets).await {
+    let has_refused = found.is_some_and(|(_, has_refused)| has_refused);
+    if has_refused && any_leads_to(&own_addresses(node.config()), &sockets).await {
         return Finding::ThisNode;
     }
-    let map = node.map();
-    let own = OwnCluster {
-        id: map.cluster,
-        predecessors: &map.predecessors,
-    };
-    let rival = reply.and_then(|reply| rival_of(&own, &reply));
-    if (rival.is_some() || was_found) && is_member(&map, address, &sockets).await {
+    if (found.is_some() || was_found) && is_member(&node.map(), address, &sockets).await {
         return Finding::Member;
     }
-    let without_rival = if sockets.is_empty() {
-        Finding::Unresolved
-    } else {
-        Finding::NoRival
-    };
-    rival.map_or(without_rival, Finding::Rival)
+    match found {
+        Some((rival, _)) => rival,
+        None if sockets.is_empty() => Finding::Unresolved,
+        None => Finding::NoRival,
+    }
 }
 
 /// A reply at `address` that [`may_be_rival`]. Waits for DNS only up to [`LOOKUP_MAX`].
@@ -88,12 +100,15 @@ pub async fn suspect_reply_in_time(clock: &dyn Clock, client: &Client, cluster: 
         sockets = resolve(address) => sockets,
         () = clock.sleep(LOOKUP_MAX) => {
             tracing::warn!(
-                "DNS is slow for {address}, so this node may find a second cluster there too late; make sure that none runs"
+                "DNS is slow for {address}, an address of the old cluster. This node starts anyway. {IF_UNCHECKED}"
             );
             return None;
         }
     };
-    suspect_reply(client, cluster, address, &sockets).await
+    first_reply(client, address, &sockets, |reply| {
+        may_be_rival(cluster, &reply).then_some(reply)
+    })
+    .await
 }
 
 pub fn own_addresses(config: &NodeConfig) -> BTreeSet<String> {
@@ -127,15 +142,20 @@ async fn is_member(map: &ClusterMap, address: &str, sockets: &SocketAddrs) -> bo
     peers.contains(address) || any_leads_to(&peers, sockets).await
 }
 
-/// Requests the status at all `sockets` of `address`. Returns the first reply that [`may_be_rival`].
-async fn suspect_reply(client: &Client, cluster: &str, address: &str, sockets: &SocketAddrs) -> Option<Reply> {
-    let request = async |socket: &SocketAddr| {
-        // An IPv6 address with a zone is no valid endpoint, so the request uses the name instead.
-        let client = client.at([socket.to_string()]).or_else(|_| client.at([address])).ok()?;
-        let (_, reply) = client.administrator().status().await.pop()?;
-        may_be_rival(cluster, &reply).then_some(reply)
+/// Requests the status at all `sockets`, and at `address` itself, because a proxy may need the name. Returns the first
+/// result of `judge`.
+async fn first_reply<T>(
+    client: &Client,
+    address: &str,
+    sockets: &SocketAddrs,
+    judge: impl Fn(Reply) -> Option<T>,
+) -> Option<T> {
+    let endpoints = BTreeSet::from_iter(sockets.iter().map(SocketAddr::to_string).chain([address.to_owned()]));
+    let request = async |endpoint: String| {
+        let (_, reply) = client.at([endpoint]).ok()?.administrator().status().await.pop()?;
+        judge(reply)
     };
-    let replies = FuturesUnordered::from_iter(sockets.iter().map(request));
+    let replies = FuturesUnordered::from_iter(endpoints.into_iter().map(request));
     replies.filter_map(ready).next().await
 }
 
@@ -168,6 +188,8 @@ pub fn rival_of(own: &OwnCluster, reply: &Reply) -> Option<Rival> {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
+
     use super::*;
     use crate::clock::paused;
     use crate::map::MapNode;
@@ -211,22 +233,24 @@ mod tests {
             let (_release, blocked) = std::sync::mpsc::channel::<()>();
             drop(tokio::runtime::Handle::current().spawn_blocking(move || blocked.recv()));
             let (clock, client) = (paused::clock(), Client::connect(["127.0.0.1:3"]).await.unwrap());
-            let reply = suspect_reply_in_time(&*clock, &client, "kapu", "localhost:1");
-            assert!(
-                tokio::join!(biased; reply, tokio::time::advance(LOOKUP_MAX))
-                    .0
-                    .is_none()
-            );
+            let mut reply = Box::pin(suspect_reply_in_time(&*clock, &client, "kapu", "localhost:1"));
+            assert!(reply.as_mut().now_or_never().is_none());
+            tokio::time::advance(2 * LOOKUP_MAX).await;
+            assert!(matches!(reply.now_or_never(), Some(None)));
         });
     }
 
-    /// Symptom: each lookup of the name of a rival took 2 s, so the status request never reached it.
+    /// Symptom: each lookup of the name of a rival took 2 s, so the status request never reached it. Without the name,
+    /// it did not reach a rival behind a proxy.
     #[tokio::test]
-    async fn the_request_goes_to_the_numeric_address() {
-        let rival = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        rival.set_nonblocking(true).unwrap();
+    async fn requests_go_to_the_name_and_to_the_numeric_address() {
+        let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+        let [by_name, by_number] = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
         let client = Client::connect(["127.0.0.1:3"]).await.unwrap();
-        suspect_reply(&client, "kapu", "127.0.0.1:1", &[rival.local_addr().unwrap()].into()).await;
-        assert!(rival.accept().is_ok());
+        first_reply(&client, &by_name.to_string(), &[by_number].into(), Result::ok).await;
+        for listener in listeners {
+            listener.set_nonblocking(true).unwrap();
+            assert!(listener.accept().is_ok());
+        }
     }
 }

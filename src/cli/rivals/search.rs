@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Addresses;
-use super::probe::{Finding, Rival};
+use super::probe::{Finding, IF_UNCHECKED};
 
 pub struct Search {
     /// The content of the file with the old addresses.
@@ -74,7 +74,7 @@ impl Search {
             Finding::ThisNode | Finding::Member => true,
             // A rival that does not reply any more may return.
             Finding::NoRival | Finding::Unresolved => !probe.was_found,
-            Finding::Rival(_) => false,
+            Finding::Rival { .. } => false,
         };
         let target = Target {
             is_being_probed: false,
@@ -88,7 +88,7 @@ impl Search {
         match finding {
             Finding::ThisNode => drop(self.own.insert(probe.address)),
             Finding::Unresolved if before != Some(finding) => tracing::warn!(
-                "DNS gives no address for {}, so this node cannot look for a second cluster there; make sure that none runs",
+                "DNS gives no address for {}, an address of the old cluster. This node runs anyway. {IF_UNCHECKED}",
                 probe.address
             ),
             _ => {}
@@ -103,8 +103,9 @@ impl Search {
     /// The text for `kapu status`, if a rival has replied to its latest probe.
     pub fn warning(&self) -> Option<String> {
         self.targets.iter().find_map(|(address, target)| match target.finding? {
-            Finding::Rival(Rival { kind, .. }) => Some(format!(
-                "{kind} runs at {address}, and may grant the same locks; see the log"
+            Finding::Rival { rival, .. } => Some(format!(
+                "{} runs at {address}, and may grant the same locks; see the log",
+                rival.kind
             )),
             _ => None,
         })
