@@ -480,6 +480,29 @@ fn one_snapshot_of_a_large_state_is_enough_under_load() {
     assert_eq!(replicas.node(2).installed, 1);
 }
 
+/// A thread opens the view, so any time may pass until the core learns its position.
+#[test]
+fn view_that_does_not_fit_the_log_any_more_is_opened_again() {
+    let mut replicas = replicas_with_one_behind();
+    replicas.node(0).opens_by_hand = true;
+    // The leader closes the view that is open now.
+    for _ in 0..limits::SNAPSHOT_IDLE_TICKS_MAX {
+        replicas.node(0).tick();
+        replicas.settle_without(2);
+    }
+    tick_leader(&mut replicas, 5);
+    let fitting = replicas.node(0).saved.applied;
+    let [compacted, not_applied] = [1, 1 << 20].map(|index| Position {
+        index: Index(index),
+        ..fitting
+    });
+    for at in [compacted, not_applied, fitting] {
+        replicas.node(0).core.handle(Event::SnapshotOpened(at));
+        tick_leader(&mut replicas, limits::SNAPSHOT_IDLE_TICKS_MAX as usize + 1);
+        assert_eq!(replicas.node(2).installed, usize::from(at == fitting));
+    }
+}
+
 #[test]
 fn follower_that_restarts_after_a_snapshot_is_where_it_was() {
     let mut replicas = replicas_with_one_behind();

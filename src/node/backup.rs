@@ -59,6 +59,14 @@ impl Backups {
         Ok((copy, reads))
     }
 
+    /// Runs `work`, which may wait for the disk.
+    async fn on_thread<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+        let (sender, result) = oneshot::channel();
+        self.spawn
+            .spawn_blocking("kapu-backup", Box::pin(async move { drop(sender.send(work())) }));
+        result.await.ok()
+    }
+
     fn lock(&self) -> MutexGuard<'_, Copies> {
         self.copies.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -112,7 +120,9 @@ impl NodeHandle {
         let (backups, bytes_max) = (&self.0.backups, self.0.config.keeping.snapshot_bytes_max);
         let fail = |error: StorageError| self.0.failure.set(error.into());
         self.checkpoint(partition).await.ok()?;
-        let mut snapshot = backups.state.upgrade()?.snapshot(partition).map_err(fail).ok()?;
+        let state = backups.state.upgrade()?;
+        let opened = backups.on_thread(move || state.snapshot(partition)).await?;
+        let mut snapshot = opened.map_err(fail).ok()?;
         // If the replica has just moved away, its rows are deleted.
         snapshot.mark().membership.standing(self.id())?;
         loop {
@@ -121,11 +131,10 @@ impl NodeHandle {
                 read = reads.recv() => read?,
                 () = self.0.clock.sleep(limits::BACKUP_IDLE_MAX) => return None,
             };
-            let (sender, result) = oneshot::channel();
-            let read = async move { drop(sender.send((read(&*snapshot, cursor, bytes_max), snapshot))) };
-            backups.spawn.spawn_blocking("kapu-backup", Box::pin(read));
             let part;
-            (part, snapshot) = result.await.ok()?;
+            (part, snapshot) = backups
+                .on_thread(move || (read(&*snapshot, cursor, bytes_max), snapshot))
+                .await?;
             let part = part.map_err(fail).ok()?;
             let is_last = part.next.is_none();
             if reply.send(part).is_ok() && is_last {

@@ -110,12 +110,14 @@ impl Snapshots {
     /// Offers a snapshot to followers that need compacted log entries: the open one if it is recent enough, else a new
     /// one.
     pub fn offer(&mut self, behind: Vec<NodeId>, raft: &mut Raft) {
-        let base = raft.log().base().index;
-        match self.outgoing.open.filter(|at| at.index >= base) {
+        // While a view was being opened, the log may have been compacted, or a received state may have been stored.
+        let usable = raft.log().base().index..=raft.log().applied();
+        match self.outgoing.open.filter(|at| usable.contains(&at.index)) {
             Some(at) => behind.into_iter().for_each(|peer| raft.offer_snapshot(peer, at)),
             None if behind.is_empty() => {}
             None => {
-                self.outgoing.waiting = behind;
+                // The new view replaces the old one. A later `close` of that would close the new one.
+                (self.outgoing.open, self.outgoing.waiting) = (None, behind);
                 if !std::mem::replace(&mut self.outgoing.is_opening, true) {
                     self.steps.push(Step::Open);
                 }
@@ -129,9 +131,8 @@ impl Snapshots {
         self.outgoing.open = Some(at);
         self.outgoing.is_opening = false;
         self.outgoing.idle_ticks = 0;
-        for peer in std::mem::take(&mut self.outgoing.waiting) {
-            raft.offer_snapshot(peer, at);
-        }
+        let waiting = std::mem::take(&mut self.outgoing.waiting);
+        self.offer(waiting, raft);
     }
 
     /// Handles a request for rows. If the requested state is not the open one, the follower will get an offer of the

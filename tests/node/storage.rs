@@ -2,15 +2,16 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::thread;
 
-use kapu::env::Env;
+use kapu::env::{Env, TokioSpawn};
 use kapu::error::PartitionError;
 use kapu::node::{NodeBuilder, NodeFailure};
 use kapu::partition::{Applied, Observer};
 use kapu::status::PartitionStatus;
 use kapu::storage::{FailureHandler, StorageError, memory};
 
-use crate::bench_top::{Cluster, P, text};
+use crate::bench_top::{Cluster, P, eventually, status, text};
 use crate::hooked::{self, Hook};
 
 /// How far the log of partition `P` has come.
@@ -136,4 +137,29 @@ async fn a_panic_between_the_turns_of_partitions_ends_the_node() {
     assert!(node.replicate::<String>(P, text("x")).await.is_err());
     let failure = cluster.node(1).failed().await;
     assert!(matches!(failure, NodeFailure::Panicked(_)), "{failure}");
+}
+
+/// Symptom: a node answered nothing at all, and reported no hung disk.
+/// Cause: the event loop opened a view of the state, and redb holds a lock while it syncs a file that grows.
+#[tokio::test]
+async fn views_for_snapshots_and_backups_are_opened_on_other_threads() {
+    let mut cluster = Cluster::of(1);
+    let world = Env {
+        spawn: Arc::new(TokioSpawn),
+        ..Env::memory(&cluster.network).unwrap()
+    };
+    let threads = Arc::new(Mutex::new(Vec::new()));
+    let record = Arc::clone(&threads);
+    let hook = Hook::Snapshot(Box::new(move || record.lock().unwrap().push(thread::current().id())));
+    let node = cluster.run(hooked::builder(&cluster, 1, world, hook)).await;
+    cluster.replicate("a").await;
+    cluster.administrator().back_up_partition(P, |_| ()).await.unwrap();
+    eventually(|| status(&node).base.0 > 0).await;
+    cluster.join(cluster.builder(2)).await;
+    cluster.close().await;
+    let threads = threads.lock().unwrap();
+    assert!(
+        threads.len() >= 2 && !threads.contains(&thread::current().id()),
+        "{threads:?}"
+    );
 }

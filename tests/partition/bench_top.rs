@@ -263,6 +263,8 @@ pub struct Bench {
     pub discarded: usize,
     /// Whether writes to the log do not complete.
     pub disk_hangs: bool,
+    /// Whether the test reports to the core that a snapshot is open.
+    pub opens_by_hand: bool,
 }
 
 impl Bench {
@@ -321,6 +323,7 @@ impl Bench {
             writing,
             seen,
             open: None,
+            opens_by_hand: false,
             staged: Vec::new(),
             installed: 0,
             discarded: 0,
@@ -599,7 +602,9 @@ impl Bench {
                 let opened = durable.mark.applied;
                 self.open = Some((durable.mark.clone(), durable.rows.clone()));
                 drop(durable);
-                self.core.handle(Event::SnapshotOpened(opened));
+                if !self.opens_by_hand {
+                    self.core.handle(Event::SnapshotOpened(opened));
+                }
             }
             Step::Read(to, after) => {
                 let (mark, rows) = self.open.clone().expect("it is open");

@@ -12,7 +12,8 @@ use crate::types::NodeId;
 /// A follower, and the key after which it needs rows.
 pub type Wanted = (NodeId, Bytes);
 
-/// Reads the requested rows, at most `bytes_max` bytes at a time, until all senders are dropped.
+/// Reports that `snapshot` is open. Then reads the requested rows, at most `bytes_max` bytes at a time, until all
+/// senders are dropped.
 ///
 /// # Errors
 /// [`StorageError`] if a row cannot be read.
@@ -22,6 +23,7 @@ pub async fn run(
     mailbox: Mailbox,
     bytes_max: usize,
 ) -> Result<(), StorageError> {
+    mailbox.push(Event::SnapshotOpened(snapshot.mark().applied));
     while let Some((to, after)) = wanted.recv().await {
         let rows = Box::new(read(&*snapshot, after, bytes_max)?);
         mailbox.push(Event::SnapshotRead { to, rows });

@@ -73,16 +73,12 @@ impl SnapshotTasks {
     }
 
     fn open(&mut self, partition: PartitionId, shared: &Shared, mailbox: &Mailbox) {
-        let snapshot = match shared.state.snapshot(partition) {
-            Ok(snapshot) => snapshot,
-            Err(error) => return (shared.on_failure)(Failure::Storage(error)),
-        };
-        let at = snapshot.mark().applied;
         let (serving, wanted) = mpsc::channel(limits::SNAPSHOT_REQUESTS_MAX);
         self.serving = Some(serving);
-        let task = serve::run(snapshot, wanted, mailbox.clone(), shared.snapshots.bytes_max);
-        spawn(shared, "kapu-snapshot-serve", task);
-        mailbox.push(Event::SnapshotOpened(at));
+        let (state, mailbox, bytes_max) = (Arc::clone(&shared.state), mailbox.clone(), shared.snapshots.bytes_max);
+        spawn(shared, "kapu-snapshot-serve", async move {
+            serve::run(state.snapshot(partition)?, wanted, mailbox, bytes_max).await
+        });
     }
 
     fn receive(&mut self, at: Position, partition: PartitionId, shared: &Shared, mailbox: &Mailbox) {
