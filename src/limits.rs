@@ -146,7 +146,7 @@ pub const APPEND_BYTES_IN_FLIGHT_MAX: usize = 8 * 1024 * 1024;
 pub const FETCH_ENTRIES_MAX: u64 = 64;
 /// If reading these entries takes longer, the disk counts as hung.
 pub const FETCH_TIME_MAX: Duration = Duration::from_secs(5);
-/// If the state store completes none of its writes for this time, the disk counts as hung. The limit is high because
+/// If the state store completes none of its writes for this time, the node reports that. The limit is high because
 /// one write can contain many rows. Requests do not wait for these writes.
 pub const STATE_WRITE_TIME_MAX: Duration = Duration::from_secs(30);
 /// The maximum size of uncommitted entries at a leader, in bytes. Above it, proposals are refused as overloaded.

@@ -213,7 +213,7 @@ impl Directory {
         state.writes_hang_until = state.tick + self.election_ticks;
     }
 
-    /// Whether that has happened recently. Unlike [`Directory::own_disk_hangs`], this counts only writes to the log.
+    /// Whether that has happened recently. Unlike [`Directory::own_disk_hangs`], this ignores hung reads.
     pub fn own_writes_hang(&self) -> bool {
         let state = self.lock();
         state.tick < state.writes_hang_until

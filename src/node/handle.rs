@@ -25,7 +25,7 @@ use crate::node::failure::FailureCell;
 use crate::node::mailboxes::Mailboxes;
 use crate::node::roster::NodeRoster;
 use crate::partition::actor::StatusCell;
-use crate::partition::{Mailbox, Reply, WatchRequest, Watched};
+use crate::partition::{DiskWork, Mailbox, Reply, WatchRequest, Watched};
 use crate::status::PartitionStatus;
 use crate::types::{ClusterId, NodeId, PartitionId};
 
@@ -45,6 +45,7 @@ pub(super) struct Inner {
     pub inbound: Arc<Inbound>,
     pub roster: Arc<NodeRoster>,
     pub directory: Arc<Directory>,
+    pub state_writes: Arc<DiskWork>,
     /// The last one is the system partition.
     pub partitions: Vec<PartitionView>,
     pub feed: Feed,

@@ -24,7 +24,7 @@ impl NodeHandle {
     /// Whether a write or a read of this node hangs.
     #[must_use]
     pub fn disk_hangs(&self) -> bool {
-        self.0.directory.own_disk_hangs()
+        self.0.directory.own_disk_hangs() || self.0.state_writes.hangs()
     }
 
     /// The recent requests per second in each partition, as the leaders report them.

@@ -253,7 +253,7 @@ impl Node {
             if partitions > 0 {
                 tracing::warn!(
                     partitions,
-                    "other nodes are unreachable or their disks hang, so partitions may have no majority without this node. They then grant no locks until a node returns"
+                    "partitions may have no majority without this node, and then grant no locks: other voters are down or have a hung disk. `kapu status` shows which"
                 );
             }
             let timeout = self.handle.0.config.hand_over_timeout();

@@ -25,7 +25,7 @@ use crate::node::roster::NodeRoster;
 use crate::node::{Node, NodeFailure, NodeHandle, Running, StartError, checks, housekeeping, ticker};
 use crate::partition::actor::{OnFailure, OnMembers};
 use crate::partition::snapshots::SnapshotShared;
-use crate::partition::{Failure, Fetcher, Shared, TimedStateStore};
+use crate::partition::{Failure, Fetcher, Shared, time_writes};
 use crate::raft::Membership;
 use crate::storage::{self, Fact, FailureHandler, Origin, PeerLife, Purpose, Remember, StorageError};
 use crate::types::{FeatureLevel, NodeId, PartitionId};
@@ -72,14 +72,13 @@ impl NodeBuilder {
         let on_map = on_map(&exchange, &known.remember, config.level, failure.clone());
         let machines = map::with_map(self.machines, mailboxes.system(), on_map);
         let (inbound, listener) = listen(&env, &config, own.clone(), known, &exchange, &stopped).await?;
-        let state = TimedStateStore::new(opened.state, &env.clock);
+        let (state, state_writes) = time_writes(opened.state, &env.clock);
         let shared = Shared {
             clock: Arc::clone(&env.clock),
             hybrid,
             fetcher: Fetcher::start(&env, &opened.log, on_failure(&failure)),
             log: opened.log,
-            state_writes: Arc::clone(&state.writes),
-            state: Arc::new(state),
+            state,
             outbound: Arc::clone(&exchange) as _,
             feed: self.feed.clone(),
             observer: self.observer,
@@ -103,6 +102,7 @@ impl NodeBuilder {
             backups: Backups::new(&shared, stopped.clone()),
             emptying: tokio::sync::Mutex::default(),
             directory: Arc::clone(&exchange.directory),
+            state_writes,
             config,
             clock: Arc::clone(&env.clock),
             mailboxes,

@@ -58,7 +58,8 @@ impl DiskWork {
         }
     }
 
-    pub(super) fn hangs(&self) -> bool {
+    /// Whether it has made no progress for longer than its limit.
+    pub fn hangs(&self) -> bool {
         self.stalled_for() > self.limit
     }
 
@@ -67,21 +68,26 @@ impl DiskWork {
     }
 }
 
-/// Passes all calls to a state store, and times its writes. No request waits for them, but if they hang, the log grows.
-pub struct TimedStateStore {
+/// A store that passes all calls to `store`, and its writes in progress. No request waits for them, but if they hang,
+/// the log grows.
+#[must_use]
+pub fn time_writes(store: Arc<dyn StateStore>, clock: &Arc<dyn Clock>) -> (Arc<dyn StateStore>, Arc<DiskWork>) {
+    let writes = DiskWork::new(clock, limits::STATE_WRITE_TIME_MAX);
+    (
+        Arc::new(TimedStateStore {
+            store,
+            writes: Arc::clone(&writes),
+        }),
+        writes,
+    )
+}
+
+struct TimedStateStore {
     store: Arc<dyn StateStore>,
-    /// Its writes.
-    pub writes: Arc<DiskWork>,
+    writes: Arc<DiskWork>,
 }
 
 impl TimedStateStore {
-    /// Wraps `store`.
-    #[must_use]
-    pub fn new(store: Arc<dyn StateStore>, clock: &Arc<dyn Clock>) -> Self {
-        let writes = DiskWork::new(clock, limits::STATE_WRITE_TIME_MAX);
-        Self { store, writes }
-    }
-
     fn timed(&self, done: Completion) -> Completion {
         let writes = Arc::clone(&self.writes);
         writes.begin();

@@ -83,7 +83,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.job }} have fewer live replicas than they should."
-          description: "Start the missing nodes, or add nodes with `kapu serve --join`. For a single node on purpose, set --replication 1."
+          description: "Start the missing nodes, repair hung disks, or add nodes with `kapu serve --join`. For a single node on purpose, set --replication 1."
 
       - alert: KapuNodeLags
         expr: sum by (job, peer) (kapu_peer_lag_entries and kapu_peer_up == 1) > 10000
