@@ -59,14 +59,6 @@ impl Backups {
         Ok((copy, reads))
     }
 
-    /// Runs `work`, which may wait for the disk.
-    async fn on_thread<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-        let (sender, result) = oneshot::channel();
-        self.spawn
-            .spawn_blocking("kapu-backup", Box::pin(async move { drop(sender.send(work())) }));
-        result.await.ok()
-    }
-
     fn lock(&self) -> MutexGuard<'_, Copies> {
         self.copies.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -117,30 +109,41 @@ impl NodeHandle {
 
     /// Returns `None` if the copy is closed before its last part.
     async fn serve_copy(&self, partition: PartitionId, mut reads: mpsc::Receiver<Read>) -> Option<()> {
-        let (backups, bytes_max) = (&self.0.backups, self.0.config.keeping.snapshot_bytes_max);
-        let fail = |error: StorageError| self.0.failure.set(error.into());
         self.checkpoint(partition).await.ok()?;
-        let state = backups.state.upgrade()?;
-        let opened = backups.on_thread(move || state.snapshot(partition)).await?;
-        let mut snapshot = opened.map_err(fail).ok()?;
-        // If the replica has just moved away, its rows are deleted.
-        snapshot.mark().membership.standing(self.id())?;
+        let view = self.open_view(partition)?;
         loop {
             let (cursor, reply) = tokio::select! {
                 biased;
                 read = reads.recv() => read?,
                 () = self.0.clock.sleep(limits::BACKUP_IDLE_MAX) => return None,
             };
-            let part;
-            (part, snapshot) = backups
-                .on_thread(move || (read(&*snapshot, cursor, bytes_max), snapshot))
-                .await?;
-            let part = part.map_err(fail).ok()?;
+            let (sender, part) = oneshot::channel();
+            view.send((cursor, sender)).await.ok()?;
+            let part = part.await.ok()?;
             let is_last = part.next.is_none();
             if reply.send(part).is_ok() && is_last {
                 return Some(());
             }
         }
+    }
+
+    /// Starts a thread that owns a view of the rows, until the sender is dropped. Even the drop of a view may block.
+    fn open_view(&self, partition: PartitionId) -> Option<mpsc::Sender<Read>> {
+        let (state, failure) = (self.0.backups.state.upgrade()?, self.0.failure.clone());
+        let (own, bytes_max) = (self.id(), self.0.config.keeping.snapshot_bytes_max);
+        let (view, mut reads) = mpsc::channel::<Read>(1);
+        let serve = async move {
+            let snapshot = state.snapshot(partition)?;
+            // If the replica has just moved away, its rows are deleted.
+            let has_rows = snapshot.mark().membership.standing(own).is_some();
+            while has_rows && let Some((cursor, reply)) = reads.recv().await {
+                drop(reply.send(read(&*snapshot, cursor, bytes_max)?));
+            }
+            Ok::<_, StorageError>(())
+        };
+        let run = async move { serve.await.unwrap_or_else(|error| failure.set(error.into())) };
+        self.0.backups.spawn.spawn_blocking("kapu-backup", Box::pin(run));
+        Some(view)
     }
 }
 

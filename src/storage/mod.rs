@@ -232,7 +232,7 @@ pub trait StateStore: Send + Sync {
     /// Writes changed rows. Never blocks.
     fn write(&self, write: StateWrite);
     /// A consistent view of the current durable state. It keeps the store open, and the disk space of rows that are
-    /// replaced in the meantime, so it should be dropped soon. It may block.
+    /// replaced in the meantime, so it should be dropped soon. This call and the drop may block.
     ///
     /// # Errors
     /// If it cannot be read.

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use kapu::env::Env;
 use kapu::node::NodeBuilder;
 use kapu::raft::{Entry, Position};
 use kapu::storage::{
-    InstallWrite, Loaded, LogStore, LogWrite, Opened, Recovered, StageWrite, StateSnapshot, StateStore, StateWrite,
-    StorageError, VisitRow, memory,
+    InstallWrite, Loaded, LogStore, LogWrite, Opened, Recovered, StageWrite, StateMark, StateSnapshot, StateStore,
+    StateWrite, StorageError, VisitRow, memory,
 };
 use kapu::types::{Index, PartitionId};
 
@@ -21,8 +22,8 @@ pub enum Hook {
     Read(BeforeRead),
     /// To the log.
     Write(BeforeWrite),
-    /// Of the state.
-    Snapshot(Box<dyn Fn() + Send + Sync>),
+    /// When a view of the state is opened, and when it is dropped.
+    View(Arc<dyn Fn() + Send + Sync>),
 }
 
 /// A node of `cluster` whose store has this hook.
@@ -82,10 +83,11 @@ impl StateStore for Hooked {
     }
 
     fn snapshot(&self, partition: PartitionId) -> Result<Box<dyn StateSnapshot>, StorageError> {
-        if let Hook::Snapshot(before) = &self.hook {
-            before();
-        }
-        self.state.snapshot(partition)
+        let Hook::View(call) = &self.hook else {
+            return self.state.snapshot(partition);
+        };
+        call();
+        Ok(Box::new(HookedView(self.state.snapshot(partition)?, Arc::clone(call))))
     }
 
     fn stage(&self, write: StageWrite) {
@@ -98,5 +100,23 @@ impl StateStore for Hooked {
 
     fn install(&self, write: InstallWrite) {
         self.state.install(write);
+    }
+}
+
+struct HookedView(Box<dyn StateSnapshot>, Arc<dyn Fn() + Send + Sync>);
+
+impl StateSnapshot for HookedView {
+    fn mark(&self) -> &StateMark {
+        self.0.mark()
+    }
+
+    fn rows(&self, after: Option<&[u8]>, bytes_max: usize) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
+        self.0.rows(after, bytes_max)
+    }
+}
+
+impl Drop for HookedView {
+    fn drop(&mut self) {
+        self.1();
     }
 }

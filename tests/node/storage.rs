@@ -140,9 +140,9 @@ async fn a_panic_between_the_turns_of_partitions_ends_the_node() {
 }
 
 /// Symptom: a node answered nothing at all, and reported no hung disk.
-/// Cause: the event loop opened a view of the state, and redb holds a lock while it syncs a file that grows.
+/// Cause: its runtime opened or dropped a view of the state, and redb holds a lock while it syncs a file that grows.
 #[tokio::test]
-async fn views_for_snapshots_and_backups_are_opened_on_other_threads() {
+async fn views_for_snapshots_and_backups_are_opened_and_dropped_on_other_threads() {
     let mut cluster = Cluster::of(1);
     let world = Env {
         spawn: Arc::new(TokioSpawn),
@@ -150,16 +150,14 @@ async fn views_for_snapshots_and_backups_are_opened_on_other_threads() {
     };
     let threads = Arc::new(Mutex::new(Vec::new()));
     let record = Arc::clone(&threads);
-    let hook = Hook::Snapshot(Box::new(move || record.lock().unwrap().push(thread::current().id())));
+    let hook = Hook::View(Arc::new(move || record.lock().unwrap().push(thread::current().id())));
     let node = cluster.run(hooked::builder(&cluster, 1, world, hook)).await;
     cluster.replicate("a").await;
     cluster.administrator().back_up_partition(P, |_| ()).await.unwrap();
     eventually(|| status(&node).base.0 > 0).await;
     cluster.join(cluster.builder(2)).await;
     cluster.close().await;
+    eventually(|| threads.lock().unwrap().len() >= 4).await;
     let threads = threads.lock().unwrap();
-    assert!(
-        threads.len() >= 2 && !threads.contains(&thread::current().id()),
-        "{threads:?}"
-    );
+    assert!(!threads.contains(&thread::current().id()), "{threads:?}");
 }
