@@ -119,10 +119,9 @@ fn read_clock(id: rustix::time::ClockId) -> Duration {
     Duration::new(seconds, nanoseconds)
 }
 
-/// The time of tokio. In a test with `start_paused`, it jumps to the next timer whenever all tasks wait.
-#[cfg(all(test, feature = "node"))]
+/// The time of tokio, for tests. With `start_paused`, it jumps to the next timer whenever all tasks wait.
 #[expect(clippy::disallowed_methods, reason = "this is a clock")]
-pub(crate) mod paused {
+pub mod paused {
     use std::sync::Arc;
     use std::time::Duration;
 
@@ -132,6 +131,8 @@ pub(crate) mod paused {
 
     struct PausedClock(Instant);
 
+    /// A clock that starts at zero.
+    #[must_use]
     pub fn clock() -> Arc<dyn Clock> {
         Arc::new(PausedClock(Instant::now()))
     }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kapu::admin::AdminCaller;
 use kapu::client::CallOptions;
-use kapu::clock::BoxFuture;
+use kapu::clock::{BoxFuture, paused};
 use kapu::env::TokioSpawn;
 use kapu::error::{CallError, RequestError};
 use kapu::lock::{Command, Outcome, Request, Table};
@@ -15,34 +15,6 @@ use kapu::types::{ClusterId, LogTime, Resource};
 use super::*;
 use crate::history::Seen;
 
-/// Time since its creation.
-pub struct TestClock(tokio::time::Instant);
-
-impl TestClock {
-    pub fn start() -> Arc<Self> {
-        Arc::new(Self(tokio::time::Instant::now()))
-    }
-}
-
-impl Clock for TestClock {
-    fn now(&self) -> Duration {
-        self.0.elapsed()
-    }
-
-    fn now_with_suspend(&self) -> Duration {
-        self.now()
-    }
-
-    fn wall(&self) -> Duration {
-        self.now()
-    }
-
-    #[expect(clippy::disallowed_methods, reason = "a test's own clock, on paused time")]
-    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        Box::pin(tokio::time::sleep(duration))
-    }
-}
-
 pub fn resource(name: &str) -> Resource {
     Resource::new(name).unwrap()
 }
@@ -50,7 +22,7 @@ pub fn resource(name: &str) -> Resource {
 /// A single node that answers at once. Of every `lose_every` attempts, one request is lost, one reply is lost, and one
 /// request is refused.
 struct Server {
-    clock: Arc<TestClock>,
+    clock: Arc<dyn Clock>,
     table: Mutex<Table>,
     attempts: AtomicU64,
     lose_every: u64,
@@ -161,7 +133,7 @@ impl Caller for LosingCaller {
     }
 }
 
-struct TestMachines(Arc<TestClock>, Arc<dyn Caller>);
+struct TestMachines(Arc<dyn Clock>, Arc<dyn Caller>);
 
 impl ClientMachines for TestMachines {
     fn create(&self, _: u64, _: Arc<dyn Spawn>) -> ClientMachine {
@@ -170,7 +142,7 @@ impl ClientMachines for TestMachines {
     }
 }
 
-fn start(clock: Arc<TestClock>, caller: Arc<dyn Caller>) -> Workload {
+fn start(clock: Arc<dyn Clock>, caller: Arc<dyn Caller>) -> Workload {
     let load = Load {
         clients: 8,
         hot_names: 2,
@@ -191,7 +163,7 @@ fn start(clock: Arc<TestClock>, caller: Arc<dyn Caller>) -> Workload {
         endpoints: vec!["a:1".to_owned()],
         partitions: 1,
         cluster: ClusterId(1),
-        truth: Arc::clone(&clock) as Arc<dyn Clock>,
+        truth: Arc::clone(&clock),
         spawn: Arc::new(TokioSpawn),
         machines: Arc::new(TestMachines(clock, caller)),
     })
@@ -205,7 +177,7 @@ async fn run() -> (Workload, Vec<String>) {
 
 /// The same with a server that loses two of `lose_every` messages.
 async fn run_with(lose_every: u64) -> (Workload, Vec<String>) {
-    let clock = TestClock::start();
+    let clock = paused::clock();
     let server = Arc::new(Server {
         clock: Arc::clone(&clock),
         table: Mutex::default(),
@@ -297,7 +269,7 @@ async fn the_same_seed_does_the_same() {
 async fn no_operation_starts_after_the_drain() {
     let (workload, _) = run().await;
     let before = workload.operations().len();
-    TestClock::start().sleep(Duration::from_secs(60)).await;
+    paused::clock().sleep(Duration::from_secs(60)).await;
     assert_eq!(workload.operations().len(), before);
 }
 
@@ -319,14 +291,14 @@ async fn the_final_check_queries_leases_before_and_after_their_end() {
 
 #[tokio::test(start_paused = true)]
 async fn errors_of_the_final_check_are_reported() {
-    let workload = start(TestClock::start(), Arc::new(LosingCaller));
+    let workload = start(paused::clock(), Arc::new(LosingCaller));
     let told = workload.final_check().await;
     assert!(told[0].starts_with("the final check: "), "{told:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn unfinished_acts_and_attempts_are_described() {
-    let clock = TestClock::start();
+    let clock = paused::clock();
     let workload = start(Arc::clone(&clock), Arc::new(SilentCaller));
     clock.sleep(Duration::from_secs(1)).await;
     let left = workload.stop_and_drain().await;

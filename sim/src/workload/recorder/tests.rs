@@ -1,7 +1,8 @@
 //! Tests of the recorded attempts.
 
 use super::*;
-use crate::workload::tests::{TestClock, resource};
+use crate::workload::tests::resource;
+use kapu::clock::paused;
 use kapu::error::RequestError;
 use kapu::lock::{Acquire, Holder};
 use kapu::types::{AcquisitionId, FencingToken, Info, Owner};
@@ -21,7 +22,7 @@ impl Caller for Fixed {
     fn call(&self, _: &str, _: CallOptions, _: Request, _: Duration) -> BoxFuture<'static, Result<Outcome, CallError>> {
         let answer = self.0.clone();
         Box::pin(async move {
-            TestClock::start().sleep(Duration::from_secs(1)).await;
+            paused::clock().sleep(Duration::from_secs(1)).await;
             match answer {
                 Some(answer) => answer,
                 None => std::future::pending().await,
@@ -47,11 +48,11 @@ fn try_lock() -> Request {
 /// Makes one call, waits for it for at most ten seconds, and returns the recorded attempt and the number of waiting
 /// ones.
 async fn record(request: Request, answer: Answer) -> (Operation, usize) {
-    let recorder = HistoryRecorder::new(TestClock::start());
+    let recorder = HistoryRecorder::new(paused::clock());
     let caller = recorder.recording(4, Arc::new(Fixed(answer)));
     let call = caller.call("a:1", CallOptions::default(), request, Duration::from_secs(5));
     assert_eq!(recorder.waiting().len(), 1, "it is written before anything is sent");
-    let limit = TestClock::start().sleep(Duration::from_secs(10));
+    let limit = paused::clock().sleep(Duration::from_secs(10));
     tokio::select! {
         biased;
         _ = call => {}
