@@ -292,8 +292,8 @@ impl Retry {
     }
 }
 
-/// The endpoints that answer, and why the others do not: "1 of 3 nodes answers (a:1); b:1 and c:1: connection refused".
-/// If none answers, only the reasons.
+/// The endpoints that answer, and why the others do not: "1 of 3 endpoints answers (a:1); b:1 and c:1: timeout".
+/// If none answers, only the reasons. Two endpoints may be two names of one node.
 pub fn count_answers<'a>(answers: impl Iterator<Item = (&'a str, Option<&'a str>)>) -> String {
     let mut silent: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     let mut answering = Vec::new();
@@ -305,7 +305,7 @@ pub fn count_answers<'a>(answers: impl Iterator<Item = (&'a str, Option<&'a str>
     }
     let verb = if answering.len() == 1 { "answers" } else { "answer" };
     let all = answering.len() + silent.values().map(Vec::len).sum::<usize>();
-    let count = format!("{} of {all} nodes {verb} ({})", answering.len(), join(&answering));
+    let count = format!("{} of {all} endpoints {verb} ({})", answering.len(), join(&answering));
     let silent = silent
         .into_iter()
         .map(|(reason, endpoints)| format!("{}: {reason}", join(&endpoints)));

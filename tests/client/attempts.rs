@@ -168,7 +168,7 @@ fn without_a_leader_a_client_with_one_endpoint_counts_all_nodes_of_the_cluster()
     cluster.lock().health = vec![Health::Up, Health::Down, Health::Down];
     let error = executor.block_on(async move { client.request(get("a")).await });
     let text = error.unwrap_err().to_string();
-    let expected = "partition 0 has no leader: 1 of 3 nodes answers (node-0:2070); node-1:2070 and node-2:2070: connection refused";
+    let expected = "partition 0 has no leader: 1 of 3 endpoints answers (node-0:2070); node-1:2070 and node-2:2070: connection refused";
     assert!(text.starts_with(expected), "{text}");
 }
 

@@ -89,7 +89,7 @@ fn without_a_leader_the_error_says_which_nodes_answer_and_why_the_others_do_not(
     assert!(error.is_definite());
     assert_eq!(
         error.to_string(),
-        "partition 0 has no leader: 1 of 3 nodes answers (a:1); b:1 and c:1: connection refused; tried for 10s"
+        "partition 0 has no leader: 1 of 3 endpoints answers (a:1); b:1 and c:1: connection refused; tried for 10s"
     );
 }
 
