@@ -3,8 +3,6 @@
 //! It founds the cluster, stores the addresses and priorities that nodes report, completes removals, raises the feature
 //! level, and places the partitions.
 //! Each change follows from the state that every node has, so a new leader continues the work.
-//!
-//! Beside that, each node logs when its state store hangs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +11,6 @@ use tokio::sync::watch;
 
 use crate::clock::BoxFuture;
 use crate::error::AdminError;
-use crate::limits::STATE_WRITE_TIME_MAX;
 use crate::map::{ClusterMap, Health, MapCommand, plan};
 use crate::node::NodeHandle;
 use crate::node::map::founding;
@@ -21,8 +18,6 @@ use crate::types::NodeId;
 
 /// The interval between two checks of the map.
 const PAUSE: Duration = Duration::from_millis(200);
-/// The interval between two checks of the state store.
-const STATE_STORE_PAUSE: Duration = Duration::from_secs(5);
 /// A new leader plans when all nodes are live, or after this number of election timeouts: it may have been cut off.
 const TIMEOUTS_BEFORE_MOVES: u32 = 4;
 /// It waits at least this long, because peers try to connect again only once a second.
@@ -35,24 +30,8 @@ pub fn run(node: NodeHandle, mut stop: watch::Receiver<bool>) -> BoxFuture<'stat
             biased;
             _ = stop.changed() => {}
             () = keep(&node) => {}
-            () = report_state_store(&node) => {}
         }
     })
-}
-
-async fn report_state_store(node: &NodeHandle) {
-    let mut has_hung = false;
-    loop {
-        node.0.clock.sleep(STATE_STORE_PAUSE).await;
-        let hangs = node.0.state_writes.hangs();
-        match (std::mem::replace(&mut has_hung, hangs), hangs) {
-            (false, true) => tracing::warn!(
-                "a write to state.redb takes more than {STATE_WRITE_TIME_MAX:?}; this node still grants locks, but its Raft log grows. See \"A disk hangs\" in OPERATIONS.md"
-            ),
-            (true, false) => tracing::info!("the writes to state.redb complete again"),
-            _ => {}
-        }
-    }
 }
 
 async fn keep(node: &NodeHandle) {

@@ -10,12 +10,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::clock::{BoxFuture, Clock};
-use crate::node::exchange::Exchange;
 
-/// Sends a tick to `exchange` every `tick`, until `stop` is dropped.
+/// Calls `on_tick` every `tick`, until `stop` is dropped.
 pub fn run(
     clock: Arc<dyn Clock>,
-    exchange: Arc<Exchange>,
+    mut on_tick: impl FnMut() + Send + 'static,
     tick: Duration,
     mut stop: watch::Receiver<bool>,
 ) -> BoxFuture<'static, ()> {
@@ -28,7 +27,7 @@ pub fn run(
                 _ = stop.changed() => return,
                 () = sleep => {}
             }
-            exchange.tick();
+            on_tick();
             next = (next + tick).max(clock.now());
         }
     })

@@ -168,7 +168,7 @@ impl NodeHandle {
                 format!("it {}", describe_unconfirmed(&silent, &config.peer_address))
             }
             none if none.is_empty() && self.0.state_writes.hangs() => {
-                "its disk does not complete the writes to state.redb, so its Raft log grows; see \"A disk hangs\" in OPERATIONS.md".to_owned()
+                "its disk does not complete the writes to the state store, so its Raft log grows; see \"A disk hangs\" in OPERATIONS.md".to_owned()
             }
             reason => reason,
         }

@@ -82,6 +82,22 @@ pub fn time_writes(store: Arc<dyn StateStore>, clock: &Arc<dyn Clock>) -> (Arc<d
     )
 }
 
+/// A function that logs when the `writes` of [`time_writes`] have begun or ceased to hang since its last call.
+pub fn hang_logger(writes: Arc<DiskWork>) -> impl FnMut() {
+    let mut has_hung = false;
+    move || {
+        let hangs = writes.hangs();
+        match (std::mem::replace(&mut has_hung, hangs), hangs) {
+            (false, true) => tracing::warn!(
+                "a write to the state store takes more than {:?}; this node still grants locks, but its Raft log grows. See \"A disk hangs\" in OPERATIONS.md",
+                writes.limit
+            ),
+            (true, false) => tracing::info!("the writes to the state store complete again"),
+            _ => {}
+        }
+    }
+}
+
 struct TimedStateStore {
     store: Arc<dyn StateStore>,
     writes: Arc<DiskWork>,

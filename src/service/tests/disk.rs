@@ -73,7 +73,7 @@ async fn a_node_whose_state_store_hangs_says_so_and_still_grants_locks() {
     clock.sleep(STATE_WRITE_TIME_MAX / 2).await;
     assert!(!locks.node().disk_hangs(), "a slow write is no reason");
     clock.sleep(STATE_WRITE_TIME_MAX).await;
-    assert!(locks.node().disk_hangs() && locks.node().status().waits_for.contains("state.redb"));
+    assert!(locks.node().disk_hangs() && locks.node().status().waits_for.contains("state store"));
     assert!(locks.node().is_live(NodeId(1)), "the planner still uses it");
     assert!(matches!(locks.request(try_lock("a")).await, Ok(Outcome::Locked { .. })));
 
