@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::cli::view::ClusterView;
 use crate::limits::TOLERANT_VOTERS_MIN;
 use crate::raft::FollowerStatus;
-use crate::status::{NodeInfo, PartitionStatus};
+use crate::status::{NodeInfo, NodeStatus, PartitionStatus};
 use crate::types::{NodeId, list_nodes};
 
 /// Names the nodes without a reply that partitions need to elect a leader.
@@ -115,6 +115,13 @@ pub fn unreached_nodes(view: &ClusterView) -> Option<String> {
          `kapu node list`, and the firewalls",
         list_nodes(&nodes)
     ))
+}
+
+/// The reasons that nodes give for not working completely, such as a hung disk. Each begins with ". ", so that the text
+/// can follow a sentence.
+pub fn troubles(view: &ClusterView) -> String {
+    let describe = |status: &NodeStatus| Some(format!(". Node {} is up, but {}", status.node_id, status.trouble()?));
+    view.statuses().filter_map(describe).collect()
 }
 
 /// Names the running voters that still lack entries that were committed `before`. If another node stopped now, writes
@@ -300,6 +307,15 @@ mod tests {
         view.nodes[1].state.as_mut().unwrap().waits_for = "its disk hangs".to_owned();
         let warning = unreached_nodes(&view).unwrap();
         assert!(warning.starts_with("node 4 runs"), "{warning}");
+    }
+
+    /// Symptom: `kapu backup` and `kapu node remove` reported only a timeout, although a node knew that its disk hung.
+    #[test]
+    fn the_trouble_of_a_node_can_follow_an_error() {
+        let mut view = view_with_followers(500, 500);
+        assert_eq!(troubles(&view), "");
+        view.nodes[1].state.as_mut().unwrap().waits_for = "its disk hangs".to_owned();
+        assert_eq!(troubles(&view), ". Node 2 is up, but its disk hangs");
     }
 
     /// Symptom: `kapu status --check` passed just after a restart, while the node lacked 80,000 locks. The stop of the

@@ -8,10 +8,12 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::admin::{BackupHeader, BackupPart};
+use crate::cli::advice;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{Output, Report, note};
 use crate::cli::restore::read_file;
 use crate::cli::signals::Signals;
+use crate::cli::view::look;
 use crate::client::{Client, ClientError};
 use crate::clock::{Clock as _, SystemClock, millis};
 use crate::status::NodeStatus;
@@ -140,16 +142,10 @@ impl BackupArgs {
                     ));
                 }
             };
-            let parts = administrator
-                .back_up_partition(PartitionId(done), progress)
-                .await
-                .map_err(|error| {
-                    let Failure { exit, message } = error.into();
-                    Failure::new(
-                        exit,
-                        format_args!("the backup has failed at partition {done}: {message}"),
-                    )
-                })?;
+            let parts = match administrator.back_up_partition(PartitionId(done), progress).await {
+                Ok(parts) => parts,
+                Err(error) => return Err(failed_at(done, error.into(), client).await),
+            };
             parts.into_iter().try_for_each(|part| write(encoder.part(part)))?;
         }
         Ok(written)
@@ -175,6 +171,14 @@ impl BackupArgs {
     fn cannot_write(&self, error: &io::Error) -> Failure {
         Failure::new(Exit::No, format_args!("cannot write {}: {error}", self.file.display()))
     }
+}
+
+async fn failed_at(partition: u32, Failure { exit, message }: Failure, client: &Client) -> Failure {
+    let troubles = advice::troubles(&look(client, PROGRESS_EVERY).await);
+    Failure::new(
+        exit,
+        format_args!("the backup has failed at partition {partition}: {message}{troubles}"),
+    )
 }
 
 /// The header of the file, and the endpoints that reply.

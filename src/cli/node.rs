@@ -282,7 +282,8 @@ async fn await_moves(
                 .unwrap_or(error);
             let message = format!(
                 "replicas left on node {node}: {left}; {why}. `kapu node list` shows whether the other nodes reply. The {what} \
-                 continues; `kapu node keep {node}` cancels it"
+                 continues; `kapu node keep {node}` cancels it{}",
+                advice::troubles(&view)
             );
             return Err(Failure::new(Exit::Unreachable, message));
         }
