@@ -10,6 +10,7 @@ mod search;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
+use std::future::ready;
 use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -22,7 +23,7 @@ use futures_util::stream::FuturesUnordered;
 use tempfile::NamedTempFile;
 
 pub use self::old_cluster::OldCluster;
-use self::probe::{Finding, OwnCluster, Rival, own_addresses, rival_of};
+use self::probe::{Finding, OwnCluster, Reply, Rival, may_be_rival, own_addresses, rival_of};
 use self::search::{Probe, Search};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::settings::ServeConfig;
@@ -40,6 +41,8 @@ const OLD_NODES: &str = "old-nodes";
 /// Marks a line of that file: a rival was found at this address.
 const FOUND: &str = " found";
 const IF_BOTH_GRANTED: &str = "If both have granted locks, see \"Two clusters have run\" in OPERATIONS.md";
+const IF_UNCHECKED: &str =
+    "Unless that machine is gone, make sure that no node of another cluster runs there: it could grant the same locks";
 /// How long after the start the reply to the first probe of an address may end the node. This covers a slow
 /// lookup and a request.
 const START_PERIOD: Duration = probe::LOOKUP_MAX.saturating_add(Duration::from_secs(2));
@@ -96,7 +99,17 @@ pub async fn check_before_listening(
     let client = Client::connect_with([&config.node.client_address], credentials.clone()).await?;
     let others = &BTreeSet::from_iter(known.keys().cloned()) - &own_addresses(&config.node);
     let ask = async |address: String| {
-        let reply = probe::suspect_reply_in_time(&*env.clock, &client, &home.cluster, &address).await?;
+        let Some(sockets) = probe::resolve_in_time(&*env.clock, &address).await else {
+            tracing::warn!(
+                "DNS is slow for {address}, an address of the old cluster. This node starts anyway, and keeps trying. {IF_UNCHECKED}"
+            );
+            return None;
+        };
+        let is_suspect = |reply: &Reply| ready(may_be_rival(&home.cluster, reply));
+        let reply = probe::replies(&client, &address, &sockets)
+            .filter(is_suspect)
+            .next()
+            .await?;
         Some((address, reply))
     };
     let replies = Vec::from_iter(join_all(others.into_iter().map(ask)).await.into_iter().flatten());
@@ -109,6 +122,7 @@ pub async fn check_before_listening(
         _ => return Ok(()),
     };
     let own = OwnCluster {
+        name: &home.cluster,
         id: home.cluster_id,
         predecessors: &predecessors,
     };
@@ -139,8 +153,7 @@ pub async fn watch(node: NodeHandle, data_dir: &Path, credentials: Credentials, 
                 Ok(client) => client,
                 Err(error) => return error.into(),
             };
-            let find =
-                async |probe: &Probe| probe::find(&SystemClock, &node, &client, &probe.address, probe.was_found).await;
+            let find = async |probe: &Probe| probe::find(&SystemClock, &node, &client, probe).await;
             if let Err(failure) = search(&SystemClock, &node, data_dir, warnings, is_start, find).await {
                 return failure;
             }
@@ -181,7 +194,7 @@ async fn search(
                 next_round.set(await_round(clock, node, callers, CHECK_EVERY));
             }
             Some((finding, probe)) = probes.next() => {
-                if let Finding::Rival { rival, at } = finding {
+                if let Finding::Rival { rival, at, .. } = finding {
                     mark_found(data_dir, &mut search.known, &probe.address);
                     let why = explain(rival, &probe.address, data_dir);
                     // At the start, a rival ends this node even without a pause. Two nodes that start together both
@@ -231,8 +244,18 @@ mod tests {
     use crate::clock::paused;
     use crate::config::NodeConfig;
     use crate::network::MemoryNetwork;
+    use crate::node::Node;
     use crate::service;
     use crate::types::{FencingToken, NodeId};
+
+    async fn single_node(clock: Arc<dyn Clock>) -> Node {
+        let config = NodeConfig::voter(NodeId(1), &[(NodeId(1), "own:1".to_owned())].into());
+        let env = Env {
+            clock,
+            ..Env::memory(&MemoryNetwork::default()).unwrap()
+        };
+        service::start(env, config, FencingToken(1)).await.unwrap()
+    }
 
     /// Runs the search of a single node without a pause. The probe of one old address hangs. At the other one, a rival
     /// runs from `appears` on, and each probe `takes` some time. Returns whether the node ends; otherwise it warns.
@@ -240,12 +263,7 @@ mod tests {
         let (clock, warnings, directory) = (paused::clock(), Warnings::default(), tempfile::tempdir().unwrap());
         let addresses = ["hung:1", "rival:1"].map(|address| (address.to_owned(), false));
         store(directory.path(), &addresses.into()).unwrap();
-        let config = NodeConfig::voter(NodeId(1), &[(NodeId(1), "own:1".to_owned())].into());
-        let env = Env {
-            clock: Arc::clone(&clock),
-            ..Env::memory(&MemoryNetwork::default()).unwrap()
-        };
-        let node = service::start(env, config, FencingToken(1)).await.unwrap();
+        let node = single_node(Arc::clone(&clock)).await;
         let find = async |probe: &Probe| {
             if probe.address == "hung:1" {
                 std::future::pending::<()>().await;
@@ -259,6 +277,7 @@ mod tests {
                         may_grant: true,
                     },
                     at: clock.now(),
+                    sockets: BTreeSet::new(),
                 },
             }
         };
@@ -290,6 +309,25 @@ mod tests {
     async fn a_slow_probe_finds_a_rival_but_ends_the_node_only_at_its_start() {
         assert!(ends_the_node(Duration::ZERO, probe::LOOKUP_MAX).await);
         assert!(!ends_the_node(Duration::ZERO, 3 * START_PERIOD).await);
+    }
+
+    /// Symptom: `kapu status --check` passed again when DNS failed, although a rival with other certificates still ran.
+    #[tokio::test]
+    async fn a_known_rival_is_asked_without_dns() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let node = single_node(Arc::new(SystemClock)).await;
+        let client = Client::connect(["127.0.0.1:3"]).await.unwrap();
+        // The lookup of an address without a port fails at once.
+        let mut probe = Search::new([("rival".to_owned(), true)].into(), BTreeSet::new())
+            .start_round(&[], true)
+            .remove(0);
+        probe.rival_at = Some([listener.local_addr().unwrap()].into());
+        assert_eq!(
+            probe::find(&SystemClock, &node.handle(), &client, &probe).await,
+            Finding::Unresolved
+        );
+        listener.set_nonblocking(true).unwrap();
+        assert!(listener.accept().is_ok());
     }
 
     /// Symptom: the node was restarted while its rival was down, and then stopped looking for it.

@@ -1,21 +1,21 @@
 //! The check of `kapu restore` and `kapu recover`: no rival may run at the addresses of the old cluster.
-//!
-//! It asks by name, so slow DNS can hide a rival here. The start of the new node waits longer for DNS.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::DirBuilder;
+use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use tokio::net::TcpStream;
 
-use super::probe::may_be_rival;
-use super::{IF_BOTH_GRANTED, remembered, store};
+use super::probe::{Reply, may_be_rival, replies, resolve_in_time};
+use super::{IF_BOTH_GRANTED, IF_UNCHECKED, remembered, store};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
 use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
-use crate::error::CallError;
 use crate::limits::CONNECT_TIMEOUT;
 use crate::node::KnownAddress;
 use crate::security::Credentials;
@@ -60,27 +60,40 @@ impl OldCluster<'_> {
             "checking whether the other nodes run: {}",
             addresses.join(", ")
         ));
-        let client = Client::connect_with(addresses, credentials).await?;
-        for (at, reply) in client.administrator().status().await {
-            let why = match &reply {
-                reply if may_be_rival(self.name, reply) => Some(self.describe(&at, reply)),
-                Ok(_) => None,
-                Err(error) => accepts_connections(&at).await.then(|| {
-                    format!(
-                        "a process at {at} accepts connections, but does not reply as a node ({}). A node that hangs may return, and continue the old cluster. \
-                         If it belongs to a cluster that was already recovered or restored, keep that cluster. Otherwise end that process, and run this command again",
-                        error.reason()
-                    )
-                }),
-            };
-            if let Some(why) = why {
-                return Err(Failure::new(Exit::No, format_args!("nothing was changed: {why}")));
-            }
+        let client = Client::connect_with(&addresses, credentials).await?;
+        let objections = join_all(addresses.iter().map(|address| self.objection(&client, address))).await;
+        match objections.into_iter().flatten().next() {
+            Some(why) => Err(Failure::new(Exit::No, format_args!("nothing was changed: {why}"))),
+            None => Ok(()),
         }
-        Ok(())
     }
 
-    fn describe(&self, address: &str, reply: &Result<NodeStatus, CallError>) -> String {
+    /// Why the cluster must not be replaced beside the process at `address`.
+    async fn objection(&self, client: &Client, address: &str) -> Option<String> {
+        let sockets = resolve_in_time(&SystemClock, address).await.unwrap_or_default();
+        let mut replies: Vec<_> = replies(client, address, &sockets).collect().await;
+        if let Some(reply) = replies.iter().find(|reply| may_be_rival(self.name, reply)) {
+            return Some(self.describe(address, reply));
+        }
+        if replies.iter().any(Result::is_ok) {
+            return None;
+        }
+        if sockets.is_empty() {
+            note(format_args!(
+                "WARNING: DNS gives no address for {address}, so kapu cannot check it. {IF_UNCHECKED}"
+            ));
+        }
+        if !join_all(sockets.iter().map(accepts_connections)).await.contains(&true) {
+            return None;
+        }
+        Some(format!(
+            "a process at {address} accepts connections, but does not reply as a node ({}). A node that hangs may return, and continue the old cluster. \
+             If it belongs to a cluster that was already recovered or restored, keep that cluster. Otherwise end that process, and run this command again",
+            replies.pop()?.err()?.reason()
+        ))
+    }
+
+    fn describe(&self, address: &str, reply: &Reply) -> String {
         let found = match reply {
             Ok(found) => found,
             Err(error) => {
@@ -140,7 +153,7 @@ impl OldCluster<'_> {
 }
 
 /// Whether a process listens at `address`. The system accepts connections for a process that hangs.
-async fn accepts_connections(address: &str) -> bool {
+async fn accepts_connections(address: &SocketAddr) -> bool {
     tokio::select! {
         biased;
         connected = TcpStream::connect(address) => connected.is_ok(),

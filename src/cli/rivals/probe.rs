@@ -8,10 +8,11 @@ use std::future::ready;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{Stream, StreamExt as _};
 use tokio::net::lookup_host;
 
+use super::search::Probe;
 use crate::client::Client;
 use crate::clock::Clock;
 use crate::config::NodeConfig;
@@ -25,14 +26,13 @@ use crate::wire::ONLY_FOR_PEERS;
 
 /// How long a start waits for DNS. A resolver asks its second server after 5 s.
 pub const LOOKUP_MAX: Duration = Duration::from_secs(8);
-pub const IF_UNCHECKED: &str = "It keeps trying. Unless that machine is gone, make sure that no node of another cluster runs there: it could grant the same locks";
 
 /// The numeric addresses of a name.
-type SocketAddrs = BTreeSet<SocketAddr>;
-type Reply = Result<NodeStatus, CallError>;
+pub type SocketAddrs = BTreeSet<SocketAddr>;
+pub type Reply = Result<NodeStatus, CallError>;
 
 /// What runs at an address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
     /// The lookup of the name has failed.
     Unresolved,
@@ -44,6 +44,7 @@ pub enum Finding {
         rival: Rival,
         /// When it has replied.
         at: Duration,
+        sockets: SocketAddrs,
     },
 }
 
@@ -57,58 +58,50 @@ pub struct Rival {
 
 /// The restored or recovered cluster that this node belongs to.
 pub struct OwnCluster<'a> {
+    pub name: &'a str,
     pub id: ClusterId,
     pub predecessors: &'a [ClusterId],
 }
 
-/// Finds out what runs at `address`. `was_found` says whether a rival was there before.
-pub async fn find(clock: &dyn Clock, node: &NodeHandle, client: &Client, address: &str, was_found: bool) -> Finding {
-    let sockets = resolve(address).await;
-    // The connection to a known rival may still work without DNS.
-    if sockets.is_empty() && !was_found {
-        return Finding::Unresolved;
-    }
+/// Finds out what runs at the address of `probe`.
+pub async fn find(clock: &dyn Clock, node: &NodeHandle, client: &Client, probe: &Probe) -> Finding {
+    let resolved = resolve(&probe.address).await;
+    let (sockets, otherwise) = match &probe.rival_at {
+        _ if !resolved.is_empty() => (&resolved, Finding::NoRival),
+        // A known rival does not stop when DNS fails.
+        Some(sockets) => (sockets, Finding::Unresolved),
+        None => return Finding::Unresolved,
+    };
     let status = node.brief_status();
     let own = OwnCluster {
+        name: &status.cluster,
         id: status.cluster_id,
         predecessors: &status.predecessors,
     };
-    let judge = |reply: Reply| {
-        let rival = rival_of(&own, &reply).filter(|_| may_be_rival(&status.cluster, &reply))?;
-        Some((Finding::Rival { rival, at: clock.now() }, reply.is_err()))
-    };
-    let found = first_reply(client, address, &sockets, judge).await;
+    let judge = |reply: Reply| ready(rival_of(&own, &reply).map(|rival| (rival, clock.now(), reply.is_err())));
+    let found = replies(client, &probe.address, sockets).filter_map(judge).next().await;
     // This node may have refused its own request: at its peer port, or with --access and without TLS.
-    let has_refused = found.is_some_and(|(_, has_refused)| has_refused);
-    if has_refused && any_leads_to(&own_addresses(node.config()), &sockets).await {
+    let has_refused = found.is_some_and(|(.., has_refused)| has_refused);
+    if has_refused && any_leads_to(&own_addresses(node.config()), sockets).await {
         return Finding::ThisNode;
     }
-    if (found.is_some() || was_found) && is_member(&node.map(), address, &sockets).await {
+    if (found.is_some() || probe.rival_at.is_some()) && is_member(&node.map(), &probe.address, sockets).await {
         return Finding::Member;
     }
-    match found {
-        Some((rival, _)) => rival,
-        None if sockets.is_empty() => Finding::Unresolved,
-        None => Finding::NoRival,
-    }
+    found.map_or(otherwise, |(rival, at, _)| Finding::Rival {
+        rival,
+        at,
+        sockets: sockets.clone(),
+    })
 }
 
-/// A reply at `address` that [`may_be_rival`]. Waits for DNS only up to [`LOOKUP_MAX`].
-pub async fn suspect_reply_in_time(clock: &dyn Clock, client: &Client, cluster: &str, address: &str) -> Option<Reply> {
-    let sockets = tokio::select! {
+/// As [`resolve`], but `None` after [`LOOKUP_MAX`].
+pub async fn resolve_in_time(clock: &dyn Clock, address: &str) -> Option<SocketAddrs> {
+    tokio::select! {
         biased;
-        sockets = resolve(address) => sockets,
-        () = clock.sleep(LOOKUP_MAX) => {
-            tracing::warn!(
-                "DNS is slow for {address}, an address of the old cluster. This node starts anyway. {IF_UNCHECKED}"
-            );
-            return None;
-        }
-    };
-    first_reply(client, address, &sockets, |reply| {
-        may_be_rival(cluster, &reply).then_some(reply)
-    })
-    .await
+        sockets = resolve(address) => Some(sockets),
+        () = clock.sleep(LOOKUP_MAX) => None,
+    }
 }
 
 pub fn own_addresses(config: &NodeConfig) -> BTreeSet<String> {
@@ -142,21 +135,11 @@ async fn is_member(map: &ClusterMap, address: &str, sockets: &SocketAddrs) -> bo
     peers.contains(address) || any_leads_to(&peers, sockets).await
 }
 
-/// Requests the status at all `sockets`, and at `address` itself, because a proxy may need the name. Returns the first
-/// result of `judge`.
-async fn first_reply<T>(
-    client: &Client,
-    address: &str,
-    sockets: &SocketAddrs,
-    judge: impl Fn(Reply) -> Option<T>,
-) -> Option<T> {
+/// Requests the status at all `sockets` in parallel, and at `address` itself, because a proxy may need the name.
+pub fn replies(client: &Client, address: &str, sockets: &SocketAddrs) -> impl Stream<Item = Reply> + Unpin {
     let endpoints = BTreeSet::from_iter(sockets.iter().map(SocketAddr::to_string).chain([address.to_owned()]));
-    let request = async |endpoint: String| {
-        let (_, reply) = client.at([endpoint]).ok()?.administrator().status().await.pop()?;
-        judge(reply)
-    };
-    let replies = FuturesUnordered::from_iter(endpoints.into_iter().map(request));
-    replies.filter_map(ready).next().await
+    let request = async |endpoint: String| Some(client.at([endpoint]).ok()?.administrator().status().await.pop()?.1);
+    FuturesUnordered::from_iter(endpoints.into_iter().map(request)).filter_map(ready)
 }
 
 /// A node does not say its name if it has other certificates, or at its peer port. Then it counts as a rival.
@@ -167,9 +150,10 @@ pub fn may_be_rival(name: &str, reply: &Reply) -> bool {
     }
 }
 
-/// The rival that has sent a reply that [`may_be_rival`]; `None` if that is a node of the `own` cluster.
+/// The rival of the `own` cluster that has sent `reply`, if it is one.
 pub fn rival_of(own: &OwnCluster, reply: &Reply) -> Option<Rival> {
     let (kind, may_grant) = match reply {
+        _ if !may_be_rival(own.name, reply) => return None,
         Ok(found) if found.cluster_id == own.id => return None,
         Ok(found) if found.replicas().any(|replica| replica.leader.is_some()) => {
             ("another cluster with its name", true)
@@ -232,11 +216,11 @@ mod tests {
             // The lookup waits for the only thread. While that works, the paused time does not jump by itself.
             let (_release, blocked) = std::sync::mpsc::channel::<()>();
             drop(tokio::runtime::Handle::current().spawn_blocking(move || blocked.recv()));
-            let (clock, client) = (paused::clock(), Client::connect(["127.0.0.1:3"]).await.unwrap());
-            let mut reply = Box::pin(suspect_reply_in_time(&*clock, &client, "kapu", "localhost:1"));
-            assert!(reply.as_mut().now_or_never().is_none());
+            let clock = paused::clock();
+            let mut sockets = Box::pin(resolve_in_time(&*clock, "localhost:1"));
+            assert!(sockets.as_mut().now_or_never().is_none());
             tokio::time::advance(2 * LOOKUP_MAX).await;
-            assert!(matches!(reply.now_or_never(), Some(None)));
+            assert_eq!(sockets.now_or_never(), Some(None));
         });
     }
 
@@ -247,7 +231,9 @@ mod tests {
         let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
         let [by_name, by_number] = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
         let client = Client::connect(["127.0.0.1:3"]).await.unwrap();
-        first_reply(&client, &by_name.to_string(), &[by_number].into(), Result::ok).await;
+        replies(&client, &by_name.to_string(), &[by_number].into())
+            .count()
+            .await;
         for listener in listeners {
             listener.set_nonblocking(true).unwrap();
             assert!(listener.accept().is_ok());

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Addresses;
-use super::probe::{Finding, IF_UNCHECKED};
+use super::probe::{Finding, SocketAddrs};
+use super::{Addresses, IF_UNCHECKED};
 
 pub struct Search {
     /// The content of the file with the old addresses.
@@ -21,6 +21,8 @@ pub struct Search {
 struct Target {
     is_being_probed: bool,
     finding: Option<Finding>,
+    /// Where a rival has last replied.
+    rival_at: SocketAddrs,
     /// Whether this address lets the search end.
     is_cleared: bool,
 }
@@ -29,8 +31,8 @@ struct Target {
 #[derive(Debug)]
 pub struct Probe {
     pub address: String,
-    /// Whether a rival was found there before.
-    pub was_found: bool,
+    /// If a rival was found there before: its numeric addresses. They are empty after a restart.
+    pub rival_at: Option<SocketAddrs>,
     /// Whether it belongs to the first round.
     pub is_first: bool,
     /// Whether the search could end when it began. Older findings are no reason to end it.
@@ -58,7 +60,7 @@ impl Search {
             if !target.is_being_probed {
                 target.is_being_probed = true;
                 probes.push(Probe {
-                    was_found: self.known.get(&address) == Some(&true),
+                    rival_at: (self.known.get(&address) == Some(&true)).then(|| target.rival_at.clone()),
                     address,
                     is_first: !self.has_begun,
                     may_be_last: may_end,
@@ -73,26 +75,22 @@ impl Search {
         let is_harmless = match finding {
             Finding::ThisNode | Finding::Member => true,
             // A rival that does not reply any more may return.
-            Finding::NoRival | Finding::Unresolved => !probe.was_found,
+            Finding::NoRival | Finding::Unresolved => probe.rival_at.is_none(),
             Finding::Rival { .. } => false,
         };
-        let target = Target {
-            is_being_probed: false,
-            finding: Some(finding),
-            is_cleared: is_harmless && probe.may_be_last,
-        };
-        let before = self
-            .targets
-            .insert(probe.address.clone(), target)
-            .and_then(|target| target.finding);
-        match finding {
+        let target = self.targets.entry(probe.address.clone()).or_default();
+        match &finding {
+            Finding::Rival { sockets, .. } => target.rival_at.clone_from(sockets),
             Finding::ThisNode => drop(self.own.insert(probe.address)),
-            Finding::Unresolved if before != Some(finding) => tracing::warn!(
-                "DNS gives no address for {}, an address of the old cluster. This node runs anyway. {IF_UNCHECKED}",
+            Finding::Unresolved if target.finding != Some(Finding::Unresolved) => tracing::warn!(
+                "DNS gives no address for {}, an address of the old cluster. This node runs anyway, and keeps trying. {IF_UNCHECKED}",
                 probe.address
             ),
             _ => {}
         }
+        target.is_being_probed = false;
+        target.finding = Some(finding);
+        target.is_cleared = is_harmless && probe.may_be_last;
     }
 
     /// Whether no address is a reason to go on.
@@ -102,19 +100,24 @@ impl Search {
 
     /// The text for `kapu status`, if a rival has replied to its latest probe.
     pub fn warning(&self) -> Option<String> {
-        self.targets.iter().find_map(|(address, target)| match target.finding? {
-            Finding::Rival { rival, .. } => Some(format!(
-                "{} runs at {address}, and may grant the same locks; see the log",
-                rival.kind
-            )),
-            _ => None,
-        })
+        self.targets
+            .iter()
+            .find_map(|(address, target)| match target.finding.as_ref()? {
+                Finding::Rival { rival, .. } => Some(format!(
+                    "{} runs at {address}, and may grant the same locks; see the log",
+                    rival.kind
+                )),
+                _ => None,
+            })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+    use crate::cli::rivals::probe::Rival;
 
     fn search(was_found: bool) -> Search {
         Search::new([("a:1".to_owned(), was_found)].into(), BTreeSet::new())
@@ -146,6 +149,23 @@ mod tests {
             round(&mut search, true, finding);
         }
         assert!(search.is_settled());
+    }
+
+    #[test]
+    fn a_probe_knows_where_the_rival_has_last_replied() {
+        let (mut search, sockets) = (search(true), SocketAddrs::from([([127, 0, 0, 1], 1).into()]));
+        let found = Finding::Rival {
+            rival: Rival {
+                kind: "a rival",
+                may_grant: true,
+            },
+            at: Duration::ZERO,
+            sockets: sockets.clone(),
+        };
+        for finding in [found, Finding::Unresolved] {
+            round(&mut search, true, finding);
+        }
+        assert_eq!(search.start_round(&[], true)[0].rival_at, Some(sockets));
     }
 
     #[test]
