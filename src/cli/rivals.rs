@@ -23,7 +23,7 @@ use futures_util::stream::FuturesUnordered;
 use tempfile::NamedTempFile;
 
 pub use self::old_cluster::OldCluster;
-use self::probe::{Finding, OwnCluster, Reply, Rival, may_be_rival, own_addresses, rival_of};
+use self::probe::{Finding, OwnCluster, Reply, Rival, SocketAddrs, may_be_rival, own_addresses, rival_of};
 use self::search::{Probe, Search};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::settings::ServeConfig;
@@ -31,6 +31,7 @@ use crate::cli::warnings::Warnings;
 use crate::client::Client;
 use crate::clock::{Clock, SystemClock};
 use crate::env::Env;
+use crate::limits;
 use crate::node::{NodeHandle, stored_cluster};
 use crate::security::Credentials;
 use crate::status::Topic;
@@ -69,8 +70,16 @@ fn store(data_dir: &Path, addresses: &Addresses) -> io::Result<()> {
     Ok(file.persist(data_dir.join(OLD_NODES)).map(drop)?)
 }
 
-fn mark_found(data_dir: &Path, addresses: &mut Addresses, address: &str) {
-    if addresses.insert(address.to_owned(), true) != Some(true)
+/// Also adds the numeric addresses of the rival, because it may go on when its name is deleted or gets another address.
+fn mark_found(data_dir: &Path, addresses: &mut Addresses, address: &str, sockets: &SocketAddrs) {
+    let before = addresses.clone();
+    addresses.insert(address.to_owned(), true);
+    for socket in sockets {
+        if addresses.len() < limits::RIVAL_ADDRESSES_MAX {
+            addresses.entry(socket.to_string()).or_default();
+        }
+    }
+    if *addresses != before
         && let Err(error) = store(data_dir, addresses)
     {
         tracing::warn!("cannot write {}: {error}", data_dir.join(OLD_NODES).display());
@@ -105,12 +114,12 @@ pub async fn check_before_listening(
             );
             return None;
         };
-        let is_suspect = |reply: &Reply| ready(may_be_rival(&home.cluster, reply));
-        let reply = probe::replies(&client, &address, &sockets)
+        let is_suspect = |(_, reply): &(_, Reply)| ready(may_be_rival(&home.cluster, reply));
+        let (_, reply) = probe::replies(&client, &address, &sockets)
             .filter(is_suspect)
             .next()
             .await?;
-        Some((address, reply))
+        Some((address, sockets, reply))
     };
     let replies = Vec::from_iter(join_all(others.into_iter().map(ask)).await.into_iter().flatten());
     // `stored_cluster` reads the log, so it is called only if a possible rival has replied.
@@ -126,11 +135,11 @@ pub async fn check_before_listening(
         id: home.cluster_id,
         predecessors: &predecessors,
     };
-    for (address, reply) in replies {
+    for (address, sockets, reply) in replies {
         if let Some(rival) = rival_of(&own, &reply)
             && rival.may_grant
         {
-            mark_found(&config.data_dir, &mut known, &address);
+            mark_found(&config.data_dir, &mut known, &address, &sockets);
             let why = explain(rival, &address, &config.data_dir);
             return Err(Failure::new(Exit::NeedsOperator, why));
         }
@@ -153,7 +162,8 @@ pub async fn watch(node: NodeHandle, data_dir: &Path, credentials: Credentials, 
                 Ok(client) => client,
                 Err(error) => return error.into(),
             };
-            let find = async |probe: &Probe| probe::find(&SystemClock, &node, &client, probe).await;
+            let find =
+                async |probe: &Probe| probe::find(&SystemClock, &node, &client, &probe.address, probe.was_found).await;
             if let Err(failure) = search(&SystemClock, &node, data_dir, warnings, is_start, find).await {
                 return failure;
             }
@@ -194,8 +204,8 @@ async fn search(
                 next_round.set(await_round(clock, node, callers, CHECK_EVERY));
             }
             Some((finding, probe)) = probes.next() => {
-                if let Finding::Rival { rival, at, .. } = finding {
-                    mark_found(data_dir, &mut search.known, &probe.address);
+                if let Finding::Rival { rival, at, ref sockets } = finding {
+                    mark_found(data_dir, &mut search.known, &probe.address, sockets);
                     let why = explain(rival, &probe.address, data_dir);
                     // At the start, a rival ends this node even without a pause. Two nodes that start together both
                     // pass the earlier check.
@@ -244,18 +254,8 @@ mod tests {
     use crate::clock::paused;
     use crate::config::NodeConfig;
     use crate::network::MemoryNetwork;
-    use crate::node::Node;
     use crate::service;
     use crate::types::{FencingToken, NodeId};
-
-    async fn single_node(clock: Arc<dyn Clock>) -> Node {
-        let config = NodeConfig::voter(NodeId(1), &[(NodeId(1), "own:1".to_owned())].into());
-        let env = Env {
-            clock,
-            ..Env::memory(&MemoryNetwork::default()).unwrap()
-        };
-        service::start(env, config, FencingToken(1)).await.unwrap()
-    }
 
     /// Runs the search of a single node without a pause. The probe of one old address hangs. At the other one, a rival
     /// runs from `appears` on, and each probe `takes` some time. Returns whether the node ends; otherwise it warns.
@@ -263,7 +263,12 @@ mod tests {
         let (clock, warnings, directory) = (paused::clock(), Warnings::default(), tempfile::tempdir().unwrap());
         let addresses = ["hung:1", "rival:1"].map(|address| (address.to_owned(), false));
         store(directory.path(), &addresses.into()).unwrap();
-        let node = single_node(Arc::clone(&clock)).await;
+        let config = NodeConfig::voter(NodeId(1), &[(NodeId(1), "own:1".to_owned())].into());
+        let env = Env {
+            clock: Arc::clone(&clock),
+            ..Env::memory(&MemoryNetwork::default()).unwrap()
+        };
+        let node = service::start(env, config, FencingToken(1)).await.unwrap();
         let find = async |probe: &Probe| {
             if probe.address == "hung:1" {
                 std::future::pending::<()>().await;
@@ -311,23 +316,21 @@ mod tests {
         assert!(!ends_the_node(Duration::ZERO, 3 * START_PERIOD).await);
     }
 
-    /// Symptom: `kapu status --check` passed again when DNS failed, although a rival with other certificates still ran.
-    #[tokio::test]
-    async fn a_known_rival_is_asked_without_dns() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let node = single_node(Arc::new(SystemClock)).await;
-        let client = Client::connect(["127.0.0.1:3"]).await.unwrap();
-        // The lookup of an address without a port fails at once.
-        let mut probe = Search::new([("rival".to_owned(), true)].into(), BTreeSet::new())
-            .start_round(&[], true)
-            .remove(0);
-        probe.rival_at = Some([listener.local_addr().unwrap()].into());
+    /// Symptom: `kapu status --check` passed again when the name of a rival was deleted or got another address.
+    #[test]
+    fn the_numeric_addresses_of_a_rival_are_remembered_up_to_a_limit() {
+        let (directory, mut known) = (tempfile::tempdir().unwrap(), Addresses::new());
+        let sockets = |ports: std::ops::Range<u16>| ports.map(|port| ([127, 0, 0, 1], port).into()).collect();
+        for port in [1, 2] {
+            mark_found(directory.path(), &mut known, "a:1", &sockets(port..port + 1));
+        }
+        let expected = [("127.0.0.1:1", false), ("127.0.0.1:2", false), ("a:1", true)];
         assert_eq!(
-            probe::find(&SystemClock, &node.handle(), &client, &probe).await,
-            Finding::Unresolved
+            remembered(directory.path()),
+            expected.map(|(address, found)| (address.to_owned(), found)).into()
         );
-        listener.set_nonblocking(true).unwrap();
-        assert!(listener.accept().is_ok());
+        mark_found(directory.path(), &mut known, "a:1", &sockets(1..u16::MAX));
+        assert_eq!(known.len(), limits::RIVAL_ADDRESSES_MAX);
     }
 
     /// Symptom: the node was restarted while its rival was down, and then stopped looking for it.

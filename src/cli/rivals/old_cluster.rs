@@ -10,12 +10,13 @@ use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use tokio::net::TcpStream;
 
-use super::probe::{Reply, may_be_rival, replies, resolve_in_time};
+use super::probe::{Reply, SocketAddrs, may_be_rival, replies, resolve_in_time};
 use super::{IF_BOTH_GRANTED, IF_UNCHECKED, remembered, store};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
 use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
+use crate::error::CallError;
 use crate::limits::CONNECT_TIMEOUT;
 use crate::node::KnownAddress;
 use crate::security::Credentials;
@@ -60,7 +61,7 @@ impl OldCluster<'_> {
             "checking whether the other nodes run: {}",
             addresses.join(", ")
         ));
-        let client = Client::connect_with(&addresses, credentials).await?;
+        let client = Client::connect_with(&addresses[..1], credentials).await?;
         let objections = join_all(addresses.iter().map(|address| self.objection(&client, address))).await;
         match objections.into_iter().flatten().next() {
             Some(why) => Err(Failure::new(Exit::No, format_args!("nothing was changed: {why}"))),
@@ -71,26 +72,25 @@ impl OldCluster<'_> {
     /// Why the cluster must not be replaced beside the process at `address`.
     async fn objection(&self, client: &Client, address: &str) -> Option<String> {
         let sockets = resolve_in_time(&SystemClock, address).await.unwrap_or_default();
-        let mut replies: Vec<_> = replies(client, address, &sockets).collect().await;
-        if let Some(reply) = replies.iter().find(|reply| may_be_rival(self.name, reply)) {
+        let replies: BTreeMap<_, _> = replies(client, address, &sockets).collect().await;
+        if let Some(reply) = replies.values().find(|reply| may_be_rival(self.name, reply)) {
             return Some(self.describe(address, reply));
-        }
-        if replies.iter().any(Result::is_ok) {
-            return None;
         }
         if sockets.is_empty() {
             note(format_args!(
                 "WARNING: DNS gives no address for {address}, so kapu cannot check it. {IF_UNCHECKED}"
             ));
         }
-        if !join_all(sockets.iter().map(accepts_connections)).await.contains(&true) {
-            return None;
+        for (socket, error) in unexplained(address, &sockets, &replies) {
+            if accepts_connections(socket).await {
+                return Some(format!(
+                    "a process at {address} accepts connections, but does not reply as a node ({}). A node that hangs may return, and continue the old cluster. \
+                     If it belongs to a cluster that was already recovered or restored, keep that cluster. Otherwise end that process, and run this command again",
+                    error.reason()
+                ));
+            }
         }
-        Some(format!(
-            "a process at {address} accepts connections, but does not reply as a node ({}). A node that hangs may return, and continue the old cluster. \
-             If it belongs to a cluster that was already recovered or restored, keep that cluster. Otherwise end that process, and run this command again",
-            replies.pop()?.err()?.reason()
-        ))
+        None
     }
 
     fn describe(&self, address: &str, reply: &Reply) -> String {
@@ -152,8 +152,20 @@ impl OldCluster<'_> {
     }
 }
 
+/// The `sockets` of `address` at which a node may hang, with their errors.
+fn unexplained<'a>(
+    address: &str,
+    sockets: &SocketAddrs,
+    replies: &'a BTreeMap<String, Reply>,
+) -> Vec<(SocketAddr, &'a CallError)> {
+    let with_error = |socket: &SocketAddr| Some((*socket, replies.get(&socket.to_string())?.as_ref().err()?));
+    let failed = Vec::from_iter(sockets.iter().filter_map(with_error));
+    let is_behind_proxy = failed.len() == sockets.len() && matches!(replies.get(address), Some(Ok(_)));
+    if is_behind_proxy { Vec::new() } else { failed }
+}
+
 /// Whether a process listens at `address`. The system accepts connections for a process that hangs.
-async fn accepts_connections(address: &SocketAddr) -> bool {
+async fn accepts_connections(address: SocketAddr) -> bool {
     tokio::select! {
         biased;
         connected = TcpStream::connect(address) => connected.is_ok(),
@@ -164,6 +176,27 @@ async fn accepts_connections(address: &SocketAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::RequestError;
+
+    /// Symptom: a node of an unrelated cluster replied at one address of a name, and hid an old node that hung at the
+    /// other one.
+    #[test]
+    fn a_reply_clears_only_its_own_numeric_address_or_a_proxy() {
+        let sockets = SocketAddrs::from([1, 2].map(|port| ([127, 0, 0, 1], port).into()));
+        let count = |replying: &[&str]| {
+            let reply = |endpoint: &str| match replying.contains(&endpoint) {
+                true => (endpoint.to_owned(), Ok(NodeStatus::default())),
+                false => (endpoint.to_owned(), Err(CallError::Request(RequestError::Expired))),
+            };
+            unexplained(
+                "a:1",
+                &sockets,
+                &["a:1", "127.0.0.1:1", "127.0.0.1:2"].map(reply).into(),
+            )
+            .len()
+        };
+        assert_eq!([count(&[]), count(&["a:1", "127.0.0.1:2"]), count(&["a:1"])], [2, 1, 0]);
+    }
 
     /// Symptom: two remaining nodes of one cluster were recovered, and both new clusters granted the same locks. The
     /// same happened when the majority of the old nodes came back.

@@ -12,7 +12,6 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt as _};
 use tokio::net::lookup_host;
 
-use super::search::Probe;
 use crate::client::Client;
 use crate::clock::Clock;
 use crate::config::NodeConfig;
@@ -44,6 +43,7 @@ pub enum Finding {
         rival: Rival,
         /// When it has replied.
         at: Duration,
+        /// What its address has resolved to.
         sockets: SocketAddrs,
     },
 }
@@ -63,36 +63,34 @@ pub struct OwnCluster<'a> {
     pub predecessors: &'a [ClusterId],
 }
 
-/// Finds out what runs at the address of `probe`.
-pub async fn find(clock: &dyn Clock, node: &NodeHandle, client: &Client, probe: &Probe) -> Finding {
-    let resolved = resolve(&probe.address).await;
-    let (sockets, otherwise) = match &probe.rival_at {
-        _ if !resolved.is_empty() => (&resolved, Finding::NoRival),
-        // A known rival does not stop when DNS fails.
-        Some(sockets) => (sockets, Finding::Unresolved),
-        None => return Finding::Unresolved,
-    };
+/// Finds out what runs at `address`. `was_found` says whether a rival was there before.
+pub async fn find(clock: &dyn Clock, node: &NodeHandle, client: &Client, address: &str, was_found: bool) -> Finding {
+    let sockets = resolve(address).await;
+    // The connection to a known rival may still work without DNS.
+    if sockets.is_empty() && !was_found {
+        return Finding::Unresolved;
+    }
     let status = node.brief_status();
     let own = OwnCluster {
         name: &status.cluster,
         id: status.cluster_id,
         predecessors: &status.predecessors,
     };
-    let judge = |reply: Reply| ready(rival_of(&own, &reply).map(|rival| (rival, clock.now(), reply.is_err())));
-    let found = replies(client, &probe.address, sockets).filter_map(judge).next().await;
-    // This node may have refused its own request: at its peer port, or with --access and without TLS.
+    let judge = |(_, reply)| ready(rival_of(&own, &reply).map(|rival| (rival, clock.now(), reply.is_err())));
+    let found = replies(client, address, &sockets).filter_map(judge).next().await;
+    // This node or a member may have refused the request: at its peer port, or with --access and without TLS.
     let has_refused = found.is_some_and(|(.., has_refused)| has_refused);
-    if has_refused && any_leads_to(&own_addresses(node.config()), sockets).await {
+    if has_refused && any_leads_to(&own_addresses(node.config()), &sockets).await {
         return Finding::ThisNode;
     }
-    if (found.is_some() || probe.rival_at.is_some()) && is_member(&node.map(), &probe.address, sockets).await {
+    if (has_refused || found.is_none() && was_found) && is_member(&node.map(), address, &sockets).await {
         return Finding::Member;
     }
-    found.map_or(otherwise, |(rival, at, _)| Finding::Rival {
-        rival,
-        at,
-        sockets: sockets.clone(),
-    })
+    match found {
+        Some((rival, at, _)) => Finding::Rival { rival, at, sockets },
+        None if sockets.is_empty() => Finding::Unresolved,
+        None => Finding::NoRival,
+    }
 }
 
 /// As [`resolve`], but `None` after [`LOOKUP_MAX`].
@@ -123,22 +121,23 @@ async fn any_leads_to(addresses: &BTreeSet<String>, sockets: &SocketAddrs) -> bo
 
 /// Whether `address`, which resolves to `sockets`, belongs to a node of `map`.
 async fn is_member(map: &ClusterMap, address: &str, sockets: &SocketAddrs) -> bool {
-    if map.nodes.values().any(|node| node.client_address == address) {
-        return true;
-    }
+    let clients = map.nodes.values().map(|node| &node.client_address);
     // A node that is alone may not listen at its peer address.
-    if map.nodes.len() <= 1 {
-        return false;
-    }
-    // A peer port does not name its cluster, and the map may have another name for its host.
-    let peers = BTreeSet::from_iter(map.nodes.values().map(|node| node.peer_address.clone()));
-    peers.contains(address) || any_leads_to(&peers, sockets).await
+    let peers = map
+        .nodes
+        .values()
+        .map(|node| &node.peer_address)
+        .filter(|_| map.nodes.len() > 1);
+    let members = BTreeSet::from_iter(clients.chain(peers).cloned());
+    // The map may have another name for the host.
+    members.contains(address) || any_leads_to(&members, sockets).await
 }
 
 /// Requests the status at all `sockets` in parallel, and at `address` itself, because a proxy may need the name.
-pub fn replies(client: &Client, address: &str, sockets: &SocketAddrs) -> impl Stream<Item = Reply> + Unpin {
+/// Each reply comes with its endpoint.
+pub fn replies(client: &Client, address: &str, sockets: &SocketAddrs) -> impl Stream<Item = (String, Reply)> + Unpin {
     let endpoints = BTreeSet::from_iter(sockets.iter().map(SocketAddr::to_string).chain([address.to_owned()]));
-    let request = async |endpoint: String| Some(client.at([endpoint]).ok()?.administrator().status().await.pop()?.1);
+    let request = async |endpoint: String| client.at([endpoint]).ok()?.administrator().status().await.pop();
     FuturesUnordered::from_iter(endpoints.into_iter().map(request)).filter_map(ready)
 }
 
@@ -181,7 +180,7 @@ mod tests {
 
     /// Symptom: a node that had joined at its old peer port, under a host name, was reported as a rival for ever.
     #[tokio::test]
-    async fn a_member_is_recognized_at_its_peer_port_under_any_name() {
+    async fn a_member_is_recognized_at_both_ports_under_any_name() {
         let node = |address: &str| MapNode {
             peer_address: address.to_owned(),
             ..MapNode::default()
@@ -193,6 +192,8 @@ mod tests {
         map.nodes.insert(NodeId(2), node("localhost:2"));
         assert!(is_in(&map, "127.0.0.1:2").await);
         assert!(!is_in(&map, "127.0.0.1:3").await);
+        map.nodes.entry(NodeId(2)).or_default().client_address = "localhost:3".to_owned();
+        assert!(is_in(&map, "127.0.0.1:3").await);
     }
 
     #[tokio::test]

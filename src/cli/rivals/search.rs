@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::probe::{Finding, SocketAddrs};
+use super::probe::Finding;
 use super::{Addresses, IF_UNCHECKED};
 
 pub struct Search {
@@ -21,8 +21,6 @@ pub struct Search {
 struct Target {
     is_being_probed: bool,
     finding: Option<Finding>,
-    /// Where a rival has last replied.
-    rival_at: SocketAddrs,
     /// Whether this address lets the search end.
     is_cleared: bool,
 }
@@ -31,8 +29,8 @@ struct Target {
 #[derive(Debug)]
 pub struct Probe {
     pub address: String,
-    /// If a rival was found there before: its numeric addresses. They are empty after a restart.
-    pub rival_at: Option<SocketAddrs>,
+    /// Whether a rival was found there before.
+    pub was_found: bool,
     /// Whether it belongs to the first round.
     pub is_first: bool,
     /// Whether the search could end when it began. Older findings are no reason to end it.
@@ -60,7 +58,7 @@ impl Search {
             if !target.is_being_probed {
                 target.is_being_probed = true;
                 probes.push(Probe {
-                    rival_at: (self.known.get(&address) == Some(&true)).then(|| target.rival_at.clone()),
+                    was_found: self.known.get(&address) == Some(&true),
                     address,
                     is_first: !self.has_begun,
                     may_be_last: may_end,
@@ -75,12 +73,11 @@ impl Search {
         let is_harmless = match finding {
             Finding::ThisNode | Finding::Member => true,
             // A rival that does not reply any more may return.
-            Finding::NoRival | Finding::Unresolved => probe.rival_at.is_none(),
+            Finding::NoRival | Finding::Unresolved => !probe.was_found,
             Finding::Rival { .. } => false,
         };
         let target = self.targets.entry(probe.address.clone()).or_default();
-        match &finding {
-            Finding::Rival { sockets, .. } => target.rival_at.clone_from(sockets),
+        match finding {
             Finding::ThisNode => drop(self.own.insert(probe.address)),
             Finding::Unresolved if target.finding != Some(Finding::Unresolved) => tracing::warn!(
                 "DNS gives no address for {}, an address of the old cluster. This node runs anyway, and keeps trying. {IF_UNCHECKED}",
@@ -114,10 +111,7 @@ impl Search {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
-    use crate::cli::rivals::probe::Rival;
 
     fn search(was_found: bool) -> Search {
         Search::new([("a:1".to_owned(), was_found)].into(), BTreeSet::new())
@@ -149,23 +143,6 @@ mod tests {
             round(&mut search, true, finding);
         }
         assert!(search.is_settled());
-    }
-
-    #[test]
-    fn a_probe_knows_where_the_rival_has_last_replied() {
-        let (mut search, sockets) = (search(true), SocketAddrs::from([([127, 0, 0, 1], 1).into()]));
-        let found = Finding::Rival {
-            rival: Rival {
-                kind: "a rival",
-                may_grant: true,
-            },
-            at: Duration::ZERO,
-            sockets: sockets.clone(),
-        };
-        for finding in [found, Finding::Unresolved] {
-            round(&mut search, true, finding);
-        }
-        assert_eq!(search.start_round(&[], true)[0].rival_at, Some(sockets));
     }
 
     #[test]
