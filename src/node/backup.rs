@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use crate::admin::{BackupCursor, BackupPart};
 use crate::env::Spawn;
@@ -24,6 +24,8 @@ pub struct Backups {
     state: Weak<dyn StateStore>,
     spawn: Arc<dyn Spawn>,
     stopped: watch::Receiver<bool>,
+    /// One for each copy. Its thread keeps it, because a hung disk can block that thread after the copy was closed.
+    slots: Arc<Semaphore>,
     copies: Mutex<Copies>,
 }
 
@@ -40,23 +42,29 @@ impl Backups {
             state: Arc::downgrade(&shared.state),
             spawn: Arc::clone(&shared.spawn),
             stopped,
+            slots: Semaphore::new(limits::BACKUP_COPIES_MAX).into(),
             copies: Mutex::default(),
         }
     }
 
+    fn take_slot(&self) -> Result<OwnedSemaphorePermit, AdminError> {
+        let limit = limits::BACKUP_COPIES_MAX;
+        let full = |_| {
+            AdminError::NotNow(format!(
+                "{limit} copies for backups are still open on this node; try again later"
+            ))
+        };
+        Arc::clone(&self.slots).try_acquire_owned().map_err(full)
+    }
+
     /// Adds a copy. Its number contains the number of `starts`, so that no reader continues in a copy of a later start.
-    fn add(&self, starts: u64) -> Result<(u64, mpsc::Receiver<Read>), AdminError> {
-        let (mut copies, limit) = (self.lock(), limits::BACKUP_COPIES_MAX);
+    fn add(&self, starts: u64) -> (u64, mpsc::Receiver<Read>) {
+        let mut copies = self.lock();
         copies.open.retain(|_, task| !task.is_closed());
-        if copies.open.len() >= limit {
-            return Err(AdminError::NotNow(format!(
-                "{limit} other backups read from this node; try again later"
-            )));
-        }
         copies.opened += 1;
         let (copy, (task, reads)) = (starts << 40 | copies.opened, mpsc::channel(1));
         copies.open.insert(copy, task);
-        Ok((copy, reads))
+        (copy, reads)
     }
 
     fn lock(&self) -> MutexGuard<'_, Copies> {
@@ -69,14 +77,15 @@ impl NodeHandle {
     pub(super) async fn open_copy(&self, partition: PartitionId) -> Result<BackupPart, AdminError> {
         self.confirm(partition).await?;
         let backups = &self.0.backups;
-        let (copy, reads) = backups.add(self.starts())?;
+        let slot = backups.take_slot()?;
+        let (copy, reads) = backups.add(self.starts());
         let (node, mut stopped) = (self.clone(), backups.stopped.clone());
         let serve = async move {
             tokio::select! {
                 biased;
                 _ = stopped.changed() => {}
                 () = node.0.clock.sleep(limits::BACKUP_AGE_MAX) => {}
-                _ = node.serve_copy(partition, reads) => {}
+                _ = node.serve_copy(partition, slot, reads) => {}
             }
         };
         backups.spawn.spawn("backup", Box::pin(serve));
@@ -108,9 +117,14 @@ impl NodeHandle {
     }
 
     /// Returns `None` if the copy is closed before its last part.
-    async fn serve_copy(&self, partition: PartitionId, mut reads: mpsc::Receiver<Read>) -> Option<()> {
+    async fn serve_copy(
+        &self,
+        partition: PartitionId,
+        slot: OwnedSemaphorePermit,
+        mut reads: mpsc::Receiver<Read>,
+    ) -> Option<()> {
         self.checkpoint(partition).await.ok()?;
-        let view = self.open_view(partition)?;
+        let view = self.open_view(partition, slot)?;
         loop {
             let (cursor, reply) = tokio::select! {
                 biased;
@@ -128,7 +142,7 @@ impl NodeHandle {
     }
 
     /// Starts a thread that owns a view of the rows, until the sender is dropped. Even the drop of a view may block.
-    fn open_view(&self, partition: PartitionId) -> Option<mpsc::Sender<Read>> {
+    fn open_view(&self, partition: PartitionId, slot: OwnedSemaphorePermit) -> Option<mpsc::Sender<Read>> {
         let (state, failure) = (self.0.backups.state.upgrade()?, self.0.failure.clone());
         let (own, bytes_max) = (self.id(), self.0.config.keeping.snapshot_bytes_max);
         let (view, mut reads) = mpsc::channel::<Read>(1);
@@ -141,7 +155,10 @@ impl NodeHandle {
             }
             Ok::<_, StorageError>(())
         };
-        let run = async move { serve.await.unwrap_or_else(|error| failure.set(error.into())) };
+        let run = async move {
+            serve.await.unwrap_or_else(|error| failure.set(error.into()));
+            drop(slot);
+        };
         self.0.backups.spawn.spawn_blocking("kapu-backup", Box::pin(run));
         Some(view)
     }

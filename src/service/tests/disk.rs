@@ -3,8 +3,11 @@
 use std::sync::Mutex;
 
 use super::*;
+use crate::admin::{AdminRequest, BackupStep};
 use crate::clock::paused;
-use crate::limits::STATE_WRITE_TIME_MAX;
+use crate::env::{Spawn, TokioSpawn};
+use crate::error::AdminError;
+use crate::limits::{BACKUP_COPIES_MAX, BACKUP_IDLE_MAX, STATE_WRITE_TIME_MAX};
 use crate::raft::Position;
 use crate::storage::memory::{self, MemoryState};
 use crate::storage::{
@@ -82,4 +85,46 @@ async fn a_node_whose_state_store_hangs_says_so_and_still_grants_locks() {
     clock.sleep(STATE_WRITE_TIME_MAX).await;
     assert!(!locks.node().disk_hangs());
     node.stop().await;
+}
+
+/// Keeps the threads of backups, as if the disk blocked them.
+#[derive(Default)]
+struct HeldBackups(Mutex<Vec<BoxFuture<'static, ()>>>);
+
+impl Spawn for HeldBackups {
+    fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) {
+        TokioSpawn.spawn(name, future);
+    }
+
+    fn spawn_blocking(&self, name: &'static str, future: BoxFuture<'static, ()>) {
+        match name {
+            "kapu-backup" => self.0.lock().unwrap().push(future),
+            _ => self.spawn(name, future),
+        }
+    }
+}
+
+/// Symptom: callers left after they had opened a copy, and the node got one more blocked thread for each of them.
+#[tokio::test(start_paused = true)]
+async fn a_copy_for_a_backup_counts_until_its_thread_has_ended() {
+    let (clock, threads) = (paused::clock(), Arc::new(HeldBackups::default()));
+    let world = Env {
+        clock: Arc::clone(&clock),
+        spawn: Arc::clone(&threads) as Arc<dyn Spawn>,
+        ..Env::memory(&MemoryNetwork::default()).unwrap()
+    };
+    let config = NodeConfig::voter(NodeId(1), &BTreeMap::from([(NodeId(1), "node-1:1".to_owned())]));
+    let node = crate::service::start(world, config, FencingToken(1)).await.unwrap();
+    let handle = node.handle();
+    handle.wait_for_leader(PartitionId(0)).await.unwrap();
+    let open = || handle.administer(AdminRequest::Backup(BackupStep::Open(PartitionId(0))));
+    for _ in 0..BACKUP_COPIES_MAX {
+        open().await.unwrap();
+    }
+    clock.sleep(2 * BACKUP_IDLE_MAX).await;
+    assert!(matches!(open().await, Err(AdminError::NotNow(_))));
+
+    let thread = threads.0.lock().unwrap().pop().unwrap();
+    thread.await;
+    open().await.unwrap();
 }
