@@ -17,7 +17,7 @@ use crate::clock::Clock;
 use crate::config::NodeConfig;
 use crate::error::CallError;
 use crate::limits;
-use crate::map::ClusterMap;
+use crate::map::{ClusterMap, MapNode};
 use crate::node::NodeHandle;
 use crate::status::NodeStatus;
 use crate::types::ClusterId;
@@ -121,14 +121,12 @@ async fn any_leads_to(addresses: &BTreeSet<String>, sockets: &SocketAddrs) -> bo
 
 /// Whether `address`, which resolves to `sockets`, belongs to a node of `map`.
 async fn is_member(map: &ClusterMap, address: &str, sockets: &SocketAddrs) -> bool {
-    let clients = map.nodes.values().map(|node| &node.client_address);
     // A node that is alone may not listen at its peer address.
-    let peers = map
-        .nodes
-        .values()
-        .map(|node| &node.peer_address)
-        .filter(|_| map.nodes.len() > 1);
-    let members = BTreeSet::from_iter(clients.chain(peers).cloned());
+    if map.nodes.len() <= 1 {
+        return false;
+    }
+    let both = |node: &MapNode| [node.client_address.clone(), node.peer_address.clone()];
+    let members = BTreeSet::from_iter(map.nodes.values().flat_map(both));
     // The map may have another name for the host.
     members.contains(address) || any_leads_to(&members, sockets).await
 }
@@ -175,7 +173,6 @@ mod tests {
 
     use super::*;
     use crate::clock::paused;
-    use crate::map::MapNode;
     use crate::types::NodeId;
 
     /// Symptom: a node that had joined at its old peer port, under a host name, was reported as a rival for ever.
