@@ -40,7 +40,7 @@ impl Endpoint {
                     continue;
                 }
                 if endpoints.len() == limits::CLIENT_ENDPOINTS_MAX {
-                    return Err(bad(part, "there are too many endpoints; give at most 32"));
+                    return Err(bad(part, "there are too many endpoints; give at most 256"));
                 }
                 endpoints.push(endpoint);
             }
@@ -161,6 +161,11 @@ mod tests {
         assert!(Endpoint::parse_all(Vec::<String>::new()).is_err());
         let names = |count: usize| (0..count).map(|n| format!("n{n}:1"));
         assert!(Endpoint::parse_all(names(limits::CLIENT_ENDPOINTS_MAX)).is_ok());
-        assert!(Endpoint::parse_all(names(limits::CLIENT_ENDPOINTS_MAX + 1)).is_err());
+        let error = Endpoint::parse_all(names(limits::CLIENT_ENDPOINTS_MAX + 1)).unwrap_err();
+        assert!(
+            error
+                .to_string()
+                .contains(&format!("at most {}", limits::CLIENT_ENDPOINTS_MAX))
+        );
     }
 }
