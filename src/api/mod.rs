@@ -18,6 +18,7 @@ mod backend;
 mod entrance;
 mod etcd;
 mod forced;
+mod foreign_owner;
 mod grpc;
 mod health;
 mod host;

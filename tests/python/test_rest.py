@@ -471,6 +471,7 @@ def test_terraform_locks_a_state_and_learns_the_holder(follower, name):
     path = f"/v1/terraform/{name}"
     first = {"ID": "id-1", "Operation": "OperationTypeApply", "Who": "ann@host", "Created": "2025-01-01T00:00:00Z"}
     second = first | {"ID": "id-2", "Who": "bob@host"}
+    assert follower.send("LOCK", path, json={"ID": ".session/0/s"}).status_code == 400
     assert follower.send("LOCK", path, json=first).status_code == 200
     assert follower.holder(name)["expires_in_ms"] > 23 * 3_600_000
     busy = follower.send("LOCK", path, json=second)

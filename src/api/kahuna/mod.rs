@@ -9,6 +9,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use super::entrance::{Answered, Entrance};
+use super::foreign_owner::foreign_owner;
 use crate::clock::{Clock, SystemClock, millis};
 use crate::error::RequestError;
 use crate::lock::{Acquire, Command, HoldId, Outcome, Query, Request};
@@ -114,13 +115,7 @@ impl Call<'_> {
     }
 
     fn owner(&self) -> Result<Owner, Failure> {
-        let owner = Owner::new(self.owner).map_err(Failure::invalid)?;
-        match owner.session() {
-            None => Ok(owner),
-            Some(_) => Err(Failure::invalid(
-                "this owner is the name of a session; choose another one",
-            )),
-        }
+        foreign_owner(self.owner).map_err(Failure::invalid)
     }
 
     /// The name of the lock in kapu.
