@@ -176,8 +176,9 @@ pub const BACKUP_IDLE_MAX: Duration = Duration::from_secs(8);
 pub const BACKUP_AGE_MAX: Duration = Duration::from_mins(30);
 /// How often a backup begins a partition again. After that, it fails.
 pub const BACKUP_RESTARTS_MAX: usize = 3;
-/// A restored or recovered node that probes this many addresses adds no more numeric addresses of a second cluster.
-pub const RIVAL_ADDRESSES_MAX: usize = 4 * NODES_MAX;
+
+/// The number of addresses in the file `old-nodes` at which a node stops adding the IP addresses of host names.
+pub const OLD_ADDRESSES_MAX: usize = 4 * NODES_MAX;
 
 /// The maximum length of a row's key, in bytes.
 pub const ROW_KEY_BYTES_MAX: usize = 4 * 1024;

@@ -10,7 +10,6 @@ mod search;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
-use std::future::ready;
 use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -23,7 +22,7 @@ use futures_util::stream::FuturesUnordered;
 use tempfile::NamedTempFile;
 
 pub use self::old_cluster::OldCluster;
-use self::probe::{Finding, OwnCluster, Reply, Rival, SocketAddrs, may_be_rival, own_addresses, rival_of};
+use self::probe::{Finding, OwnCluster, Rival, SocketAddrs, Suspect, own_addresses, rival_of};
 use self::search::{Probe, Search};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::settings::ServeConfig;
@@ -70,12 +69,13 @@ fn store(data_dir: &Path, addresses: &Addresses) -> io::Result<()> {
     Ok(file.persist(data_dir.join(OLD_NODES)).map(drop)?)
 }
 
-/// Also adds the numeric addresses of the rival, because it may go on when its name is deleted or gets another address.
+/// Stores that a rival runs at `address`. Adds `sockets` as addresses to probe, because the rival may keep running
+/// after its DNS record changes. Each of them is marked only when its own probe finds a rival.
 fn mark_found(data_dir: &Path, addresses: &mut Addresses, address: &str, sockets: &SocketAddrs) {
     let before = addresses.clone();
     addresses.insert(address.to_owned(), true);
     for socket in sockets {
-        if addresses.len() < limits::RIVAL_ADDRESSES_MAX {
+        if addresses.len() < limits::OLD_ADDRESSES_MAX {
             addresses.entry(socket.to_string()).or_default();
         }
     }
@@ -107,23 +107,12 @@ pub async fn check_before_listening(
     }
     let client = Client::connect_with([&config.node.client_address], credentials.clone()).await?;
     let others = &BTreeSet::from_iter(known.keys().cloned()) - &own_addresses(&config.node);
-    let ask = async |address: String| {
-        let Some(sockets) = probe::resolve_in_time(&*env.clock, &address).await else {
-            tracing::warn!(
-                "DNS is slow for {address}, an address of the old cluster. This node starts anyway, and keeps trying. {IF_UNCHECKED}"
-            );
-            return None;
-        };
-        let is_suspect = |(_, reply): &(_, Reply)| ready(may_be_rival(&home.cluster, reply));
-        let (_, reply) = probe::replies(&client, &address, &sockets)
-            .filter(is_suspect)
-            .next()
-            .await?;
-        Some((address, sockets, reply))
-    };
-    let replies = Vec::from_iter(join_all(others.into_iter().map(ask)).await.into_iter().flatten());
+    let probes = others
+        .iter()
+        .map(|address| probe::find_suspect(&*env.clock, &client, &home.cluster, address));
+    let suspects = Vec::from_iter(join_all(probes).await.into_iter().flatten());
     // `stored_cluster` reads the log, so it is called only if a possible rival has replied.
-    if replies.is_empty() {
+    if suspects.is_empty() {
         return Ok(());
     }
     let predecessors = match stored_cluster(env, home).await {
@@ -135,12 +124,17 @@ pub async fn check_before_listening(
         id: home.cluster_id,
         predecessors: &predecessors,
     };
-    for (address, sockets, reply) in replies {
+    for Suspect {
+        address,
+        sockets,
+        reply,
+    } in suspects
+    {
         if let Some(rival) = rival_of(&own, &reply)
             && rival.may_grant
         {
-            mark_found(&config.data_dir, &mut known, &address, &sockets);
-            let why = explain(rival, &address, &config.data_dir);
+            mark_found(&config.data_dir, &mut known, address, &sockets);
+            let why = explain(rival, address, &config.data_dir);
             return Err(Failure::new(Exit::NeedsOperator, why));
         }
     }
@@ -330,7 +324,7 @@ mod tests {
             expected.map(|(address, found)| (address.to_owned(), found)).into()
         );
         mark_found(directory.path(), &mut known, "a:1", &sockets(1..u16::MAX));
-        assert_eq!(known.len(), limits::RIVAL_ADDRESSES_MAX);
+        assert_eq!(known.len(), limits::OLD_ADDRESSES_MAX);
     }
 
     /// Symptom: the node was restarted while its rival was down, and then stopped looking for it.

@@ -61,6 +61,7 @@ impl OldCluster<'_> {
             "checking whether the other nodes run: {}",
             addresses.join(", ")
         ));
+        // Each request names its own endpoint.
         let client = Client::connect_with(&addresses[..1], credentials).await?;
         let objections = join_all(addresses.iter().map(|address| self.objection(&client, address))).await;
         match objections.into_iter().flatten().next() {
@@ -69,7 +70,7 @@ impl OldCluster<'_> {
         }
     }
 
-    /// Why the cluster must not be replaced beside the process at `address`.
+    /// The reason to refuse the command, if a rival or a hung process runs at `address`. Warns if DNS fails.
     async fn objection(&self, client: &Client, address: &str) -> Option<String> {
         let sockets = resolve_in_time(&SystemClock, address).await.unwrap_or_default();
         let replies: BTreeMap<_, _> = replies(client, address, &sockets).collect().await;
@@ -78,10 +79,10 @@ impl OldCluster<'_> {
         }
         if sockets.is_empty() {
             note(format_args!(
-                "WARNING: DNS gives no address for {address}, so kapu cannot check it. {IF_UNCHECKED}"
+                "WARNING: DNS is slow or gives no address for {address}, so kapu cannot check it. {IF_UNCHECKED}"
             ));
         }
-        for (socket, error) in unexplained(address, &sockets, &replies) {
+        for (socket, error) in failed_sockets(address, &sockets, &replies) {
             if accepts_connections(socket).await {
                 return Some(format!(
                     "a process at {address} accepts connections, but does not reply as a node ({}). A node that hangs may return, and continue the old cluster. \
@@ -152,8 +153,9 @@ impl OldCluster<'_> {
     }
 }
 
-/// The `sockets` of `address` at which a node may hang, with their errors.
-fn unexplained<'a>(
+/// The `sockets` whose status request has failed. Empty if all have failed but the name has replied: the node is then
+/// behind a proxy.
+fn failed_sockets<'a>(
     address: &str,
     sockets: &SocketAddrs,
     replies: &'a BTreeMap<String, Reply>,
@@ -188,7 +190,7 @@ mod tests {
                 true => (endpoint.to_owned(), Ok(NodeStatus::default())),
                 false => (endpoint.to_owned(), Err(CallError::Request(RequestError::Expired))),
             };
-            unexplained(
+            failed_sockets(
                 "a:1",
                 &sockets,
                 &["a:1", "127.0.0.1:1", "127.0.0.1:2"].map(reply).into(),

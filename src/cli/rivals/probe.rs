@@ -12,6 +12,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt as _};
 use tokio::net::lookup_host;
 
+use super::IF_UNCHECKED;
 use crate::client::Client;
 use crate::clock::Clock;
 use crate::config::NodeConfig;
@@ -83,7 +84,9 @@ pub async fn find(clock: &dyn Clock, node: &NodeHandle, client: &Client, address
     if has_refused && any_leads_to(&own_addresses(node.config()), &sockets).await {
         return Finding::ThisNode;
     }
-    if (has_refused || found.is_none() && was_found) && is_member(&node.map(), address, &sockets).await {
+    // The status of another cluster counts even at the address of a member.
+    let has_gone = was_found && found.is_none();
+    if (has_refused || has_gone) && is_member(&node.map(), address, &sockets).await {
         return Finding::Member;
     }
     match found {
@@ -91,6 +94,35 @@ pub async fn find(clock: &dyn Clock, node: &NodeHandle, client: &Client, address
         None if sockets.is_empty() => Finding::Unresolved,
         None => Finding::NoRival,
     }
+}
+
+/// A node whose reply [`may_be_rival`].
+pub struct Suspect<'a> {
+    pub address: &'a str,
+    pub sockets: SocketAddrs,
+    pub reply: Reply,
+}
+
+/// The probe of a node that has not started yet. It waits for DNS only up to [`LOOKUP_MAX`].
+pub async fn find_suspect<'a>(
+    clock: &dyn Clock,
+    client: &Client,
+    cluster: &str,
+    address: &'a str,
+) -> Option<Suspect<'a>> {
+    let Some(sockets) = resolve_in_time(clock, address).await else {
+        tracing::warn!(
+            "DNS is slow for {address}, an address of the old cluster. This node starts anyway, and keeps trying. {IF_UNCHECKED}"
+        );
+        return None;
+    };
+    let is_suspect = |(_, reply): &(_, Reply)| ready(may_be_rival(cluster, reply));
+    let (_, reply) = replies(client, address, &sockets).filter(is_suspect).next().await?;
+    Some(Suspect {
+        address,
+        sockets,
+        reply,
+    })
 }
 
 /// As [`resolve`], but `None` after [`LOOKUP_MAX`].

@@ -97,8 +97,10 @@ impl Search {
 
     /// The text for `kapu status`, if a rival has replied to its latest probe.
     pub fn warning(&self) -> Option<String> {
+        // In this order, host names come before IP addresses.
         self.targets
             .iter()
+            .rev()
             .find_map(|(address, target)| match target.finding.as_ref()? {
                 Finding::Rival { rival, .. } => Some(format!(
                     "{} runs at {address}, and may grant the same locks; see the log",
