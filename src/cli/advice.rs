@@ -117,11 +117,11 @@ pub fn unreached_nodes(view: &ClusterView) -> Option<String> {
     ))
 }
 
-/// The reasons that nodes give for not working completely, such as a hung disk. Each begins with ". ", so that the text
-/// can follow a sentence.
-pub fn troubles(view: &ClusterView) -> String {
-    let describe = |status: &NodeStatus| Some(format!(". Node {} is up, but {}", status.node_id, status.trouble()?));
-    view.statuses().filter_map(describe).collect()
+/// Adds to an `error` why nodes do not work completely, in their own words. A hung disk is such a reason.
+pub fn with_troubles(error: String, view: &ClusterView) -> String {
+    let describe = |status: &NodeStatus| Some(format!("Node {} is up, but {}", status.node_id, status.trouble()?));
+    let sentences = [error].into_iter().chain(view.statuses().filter_map(describe));
+    Vec::from_iter(sentences).join(". ")
 }
 
 /// Names the running voters that still lack entries that were committed `before`. If another node stopped now, writes
@@ -313,9 +313,12 @@ mod tests {
     #[test]
     fn the_trouble_of_a_node_can_follow_an_error() {
         let mut view = view_with_followers(500, 500);
-        assert_eq!(troubles(&view), "");
+        assert_eq!(with_troubles("timeout".to_owned(), &view), "timeout");
         view.nodes[1].state.as_mut().unwrap().waits_for = "its disk hangs".to_owned();
-        assert_eq!(troubles(&view), ". Node 2 is up, but its disk hangs");
+        assert_eq!(
+            with_troubles("timeout".to_owned(), &view),
+            "timeout. Node 2 is up, but its disk hangs"
+        );
     }
 
     /// Symptom: `kapu status --check` passed just after a restart, while the node lacked 80,000 locks. The stop of the

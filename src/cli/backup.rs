@@ -21,6 +21,8 @@ use crate::types::{ClusterId, PartitionId};
 use crate::wire::backup::{BackupDecoder, BackupEncoder};
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+/// How long a failed backup waits for the nodes that are not among its endpoints.
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Arguments of `kapu backup`.
 #[derive(Debug, clap::Args)]
@@ -144,7 +146,7 @@ impl BackupArgs {
             };
             let parts = match administrator.back_up_partition(PartitionId(done), progress).await {
                 Ok(parts) => parts,
-                Err(error) => return Err(failed_at(done, error.into(), client).await),
+                Err(error) => return Err(diagnose(done, error.into(), client).await),
             };
             parts.into_iter().try_for_each(|part| write(encoder.part(part)))?;
         }
@@ -173,11 +175,12 @@ impl BackupArgs {
     }
 }
 
-async fn failed_at(partition: u32, Failure { exit, message }: Failure, client: &Client) -> Failure {
-    let troubles = advice::troubles(&look(client, PROGRESS_EVERY).await);
+/// Requests the status of all nodes, because one of them may know why the copy of `partition` has failed.
+async fn diagnose(partition: u32, Failure { exit, message }: Failure, client: &Client) -> Failure {
+    let message = format!("the backup has failed at partition {partition}: {message}");
     Failure::new(
         exit,
-        format_args!("the backup has failed at partition {partition}: {message}{troubles}"),
+        advice::with_troubles(message, &look(client, DIAGNOSIS_TIMEOUT).await),
     )
 }
 

@@ -282,10 +282,9 @@ async fn await_moves(
                 .unwrap_or(error);
             let message = format!(
                 "replicas left on node {node}: {left}; {why}. `kapu node list` shows whether the other nodes reply. The {what} \
-                 continues; `kapu node keep {node}` cancels it{}",
-                advice::troubles(&view)
+                 continues; `kapu node keep {node}` cancels it"
             );
-            return Err(Failure::new(Exit::Unreachable, message));
+            return Err(Failure::new(Exit::Unreachable, advice::with_troubles(message, &view)));
         }
     }
 }

@@ -223,8 +223,8 @@ impl Retry {
         }
     }
 
-    /// A text that says which partition has no leader, or one that does not answer, and which nodes answer. `None` if
-    /// no node has answered that it does not lead.
+    /// A text that says which partition has no leader, or one that does not answer, and which endpoints answer. `None`
+    /// if no node has answered that it does not lead.
     fn no_leader(&self) -> Option<String> {
         let (partition, leader) = self.seen.iter().find_map(|(_, seen)| match seen {
             Seen::NotLeader(partition, leader) => Some((partition, leader.as_ref())),

@@ -25,7 +25,7 @@ use crate::node::roster::NodeRoster;
 use crate::node::{Node, NodeFailure, NodeHandle, Running, StartError, checks, housekeeping, ticker};
 use crate::partition::actor::{OnFailure, OnMembers};
 use crate::partition::snapshots::SnapshotShared;
-use crate::partition::{Failure, Fetcher, Shared, hang_logger, time_writes};
+use crate::partition::{Failure, Fetcher, Shared, state_store_logger, time_writes};
 use crate::raft::Membership;
 use crate::storage::{self, Fact, FailureHandler, Origin, PeerLife, Purpose, Remember, StorageError};
 use crate::types::{FeatureLevel, NodeId, PartitionId};
@@ -183,10 +183,10 @@ impl Tasks {
         let gate = &handle.0.gate;
         handle.0.roster.connect();
         gate.set_voters(handle.0.roster.voters());
-        let mut log_hang = hang_logger(Arc::clone(&handle.0.state_writes));
+        let mut log_state_store = state_store_logger(Arc::clone(&handle.0.state_writes));
         let on_tick = move || {
             exchange.tick();
-            log_hang();
+            log_state_store();
         };
         let ticker = ticker::run(Arc::clone(&env.clock), on_tick, handle.0.config.tick, stopped.clone());
         env.spawn.spawn("ticker", after_founding(gate, ticker));

@@ -1,4 +1,4 @@
-//! The ticker: one task that sends a tick to all event loops at a fixed interval.
+//! The ticker: one task for the work at each tick of a node, above all the ticks of its event loops.
 //!
 //! All partitions tick at the same time, so that their heartbeats to a peer share a frame. Their election timeouts are
 //! random, so that elections do not start at the same time. Missed ticks are not repeated: after a suspension, a node

@@ -82,8 +82,9 @@ pub fn time_writes(store: Arc<dyn StateStore>, clock: &Arc<dyn Clock>) -> (Arc<d
     )
 }
 
-/// A function that logs when the `writes` of [`time_writes`] have begun or ceased to hang since its last call.
-pub fn hang_logger(writes: Arc<DiskWork>) -> impl FnMut() {
+/// Returns a function to call periodically. It logs once when the `writes` of [`time_writes`] start to hang, and once
+/// when they complete again.
+pub fn state_store_logger(writes: Arc<DiskWork>) -> impl FnMut() {
     let mut has_hung = false;
     move || {
         let hangs = writes.hangs();

@@ -9,7 +9,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use super::entrance::{Answered, Entrance};
-use super::foreign_owner::foreign_owner;
+use super::owner::owner_without_session;
 use crate::clock::{Clock, SystemClock, millis};
 use crate::error::RequestError;
 use crate::lock::{Acquire, Command, HoldId, Outcome, Query, Request};
@@ -115,7 +115,7 @@ impl Call<'_> {
     }
 
     fn owner(&self) -> Result<Owner, Failure> {
-        foreign_owner(self.owner).map_err(Failure::invalid)
+        owner_without_session(self.owner).map_err(Failure::invalid)
     }
 
     /// The name of the lock in kapu.

@@ -15,7 +15,7 @@ use super::extract::{Params, parse, read};
 use super::problem::{Kind, Problem};
 use super::{Json, Node};
 use crate::api::Entrance;
-use crate::api::foreign_owner::foreign_owner;
+use crate::api::owner::owner_without_session;
 use crate::limits;
 use crate::lock::{Acquire, Command, HoldId, Holder, Outcome, Request};
 use crate::types::{AcquisitionId, Info, Owner, Resource, check_ttl};
@@ -77,7 +77,7 @@ async fn execute(entrance: &Entrance, request: Request) -> Result<Outcome, Probl
 }
 
 fn owner_of(body: &[u8]) -> Result<Owner, Problem> {
-    foreign_owner(parse::<Run>(body)?.id.as_bytes()).map_err(|why| Problem::new(Kind::InvalidInput, why))
+    owner_without_session(parse::<Run>(body)?.id.as_bytes()).map_err(|why| Problem::new(Kind::InvalidInput, why))
 }
 
 /// A holder as Terraform shows it, also one that uses another protocol.
