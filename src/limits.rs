@@ -177,9 +177,6 @@ pub const BACKUP_AGE_MAX: Duration = Duration::from_mins(30);
 /// How often a backup begins a partition again. After that, it fails.
 pub const BACKUP_RESTARTS_MAX: usize = 3;
 
-/// The number of addresses in the file `old-nodes` at which a node stops adding the IP addresses of host names.
-pub const OLD_ADDRESSES_MAX: usize = 4 * NODES_MAX;
-
 /// The maximum length of a row's key, in bytes.
 pub const ROW_KEY_BYTES_MAX: usize = 4 * 1024;
 /// The maximum length of a row's value, in bytes.

@@ -30,7 +30,6 @@ use crate::cli::warnings::Warnings;
 use crate::client::Client;
 use crate::clock::{Clock, SystemClock};
 use crate::env::Env;
-use crate::limits;
 use crate::node::{NodeHandle, stored_cluster};
 use crate::security::Credentials;
 use crate::status::Topic;
@@ -38,7 +37,7 @@ use crate::storage::{self, Home};
 
 /// The file in the new data directory with the addresses.
 const OLD_NODES: &str = "old-nodes";
-/// Marks a line of that file: a rival was found at this address.
+/// Ends a line of that file if a rival was found at its address. The IP addresses of a host name come before it.
 const FOUND: &str = " found";
 const IF_BOTH_GRANTED: &str = "If both have granted locks, see \"Two clusters have run\" in OPERATIONS.md";
 const IF_UNCHECKED: &str =
@@ -50,17 +49,25 @@ const CHECK_EVERY: Duration = Duration::from_secs(5);
 const CALLERS_CHECK_EVERY: Duration = Duration::from_millis(100);
 const MAP_CHECK_EVERY: Duration = Duration::from_millis(10);
 
-/// For each address, whether a rival was found there. One that does not reply any more may return.
-type Addresses = BTreeMap<String, bool>;
+/// The addresses to probe. If a rival was found at one: what it has resolved to then. A silent rival may return.
+type Addresses = BTreeMap<String, Option<SocketAddrs>>;
 
 fn remembered(data_dir: &Path) -> Addresses {
     let text = fs::read_to_string(data_dir.join(OLD_NODES)).unwrap_or_default();
-    let read = |line: &str| Some((line.split_whitespace().next()?.to_owned(), line.ends_with(FOUND)));
+    let read = |line: &str| {
+        let mut words = line.split_whitespace();
+        let address = words.next()?.to_owned();
+        let sockets = words.filter_map(|word| word.parse().ok()).collect();
+        Some((address, line.ends_with(FOUND).then_some(sockets)))
+    };
     text.lines().filter_map(read).collect()
 }
 
 fn store(data_dir: &Path, addresses: &Addresses) -> io::Result<()> {
-    let line = |(address, found): (&String, &bool)| format!("{address}{}\n", if *found { FOUND } else { "" });
+    let line = |(address, found): (&String, &Option<SocketAddrs>)| {
+        let sockets = String::from_iter(found.iter().flatten().map(|socket| format!(" {socket}")));
+        format!("{address}{sockets}{}\n", if found.is_some() { FOUND } else { "" })
+    };
     let mut file = NamedTempFile::new_in(data_dir)?;
     // The node must be able to read it, also if root has run the command.
     file.as_file().set_permissions(Permissions::from_mode(0o644))?;
@@ -69,19 +76,17 @@ fn store(data_dir: &Path, addresses: &Addresses) -> io::Result<()> {
     Ok(file.persist(data_dir.join(OLD_NODES)).map(drop)?)
 }
 
-/// Stores that a rival runs at `address`. Adds `sockets` as addresses to probe, because the rival may keep running
-/// after its DNS record changes. Each of them is marked only when its own probe finds a rival.
+/// Stores that a rival runs at `address`, which resolves to `sockets`. They are empty if DNS has failed.
 fn mark_found(data_dir: &Path, addresses: &mut Addresses, address: &str, sockets: &SocketAddrs) {
-    let before = addresses.clone();
-    addresses.insert(address.to_owned(), true);
-    for socket in sockets {
-        if addresses.len() < limits::OLD_ADDRESSES_MAX {
-            addresses.entry(socket.to_string()).or_default();
-        }
-    }
-    if *addresses != before
-        && let Err(error) = store(data_dir, addresses)
+    let found = addresses.entry(address.to_owned()).or_default();
+    if found
+        .as_ref()
+        .is_some_and(|known| known == sockets || sockets.is_empty())
     {
+        return;
+    }
+    *found = Some(sockets.clone());
+    if let Err(error) = store(data_dir, addresses) {
         tracing::warn!("cannot write {}: {error}", data_dir.join(OLD_NODES).display());
     }
 }
@@ -100,7 +105,7 @@ pub async fn check_before_listening(
         return Ok(());
     }
     tracing::info!("this node was restored or recovered, and looks for a second cluster at the old addresses");
-    for (address, _) in known.iter().filter(|(_, found)| **found) {
+    for (address, _) in known.iter().filter(|(_, found)| found.is_some()) {
         tracing::warn!(
             "an earlier search has found a node of a second cluster at {address}; only one of the two clusters may run"
         );
@@ -156,8 +161,9 @@ pub async fn watch(node: NodeHandle, data_dir: &Path, credentials: Credentials, 
                 Ok(client) => client,
                 Err(error) => return error.into(),
             };
-            let find =
-                async |probe: &Probe| probe::find(&SystemClock, &node, &client, &probe.address, probe.was_found).await;
+            let find = async |probe: &Probe| {
+                probe::find(&SystemClock, &node, &client, &probe.address, probe.found_at.as_ref()).await
+            };
             if let Err(failure) = search(&SystemClock, &node, data_dir, warnings, is_start, find).await {
                 return failure;
             }
@@ -208,6 +214,8 @@ async fn search(
                         return Err(Failure::new(Exit::NeedsOperator, why));
                     }
                     tracing::error!("{why}");
+                } else if let Finding::Moved { rival, socket } = finding {
+                    tracing::error!("{}", explain(rival, &socket.to_string(), data_dir));
                 }
                 search.record(probe, finding);
                 warnings.set(Topic::SecondCluster, search.warning().as_deref());
@@ -255,7 +263,7 @@ mod tests {
     /// runs from `appears` on, and each probe `takes` some time. Returns whether the node ends; otherwise it warns.
     async fn ends_the_node(appears: Duration, takes: Duration) -> bool {
         let (clock, warnings, directory) = (paused::clock(), Warnings::default(), tempfile::tempdir().unwrap());
-        let addresses = ["hung:1", "rival:1"].map(|address| (address.to_owned(), false));
+        let addresses = ["hung:1", "rival:1"].map(|address| (address.to_owned(), None));
         store(directory.path(), &addresses.into()).unwrap();
         let config = NodeConfig::voter(NodeId(1), &[(NodeId(1), "own:1".to_owned())].into());
         let env = Env {
@@ -310,29 +318,17 @@ mod tests {
         assert!(!ends_the_node(Duration::ZERO, 3 * START_PERIOD).await);
     }
 
-    /// Symptom: `kapu status --check` passed again when the name of a rival was deleted or got another address.
-    #[test]
-    fn the_numeric_addresses_of_a_rival_are_remembered_up_to_a_limit() {
-        let (directory, mut known) = (tempfile::tempdir().unwrap(), Addresses::new());
-        let sockets = |ports: std::ops::Range<u16>| ports.map(|port| ([127, 0, 0, 1], port).into()).collect();
-        for port in [1, 2] {
-            mark_found(directory.path(), &mut known, "a:1", &sockets(port..port + 1));
-        }
-        let expected = [("127.0.0.1:1", false), ("127.0.0.1:2", false), ("a:1", true)];
-        assert_eq!(
-            remembered(directory.path()),
-            expected.map(|(address, found)| (address.to_owned(), found)).into()
-        );
-        mark_found(directory.path(), &mut known, "a:1", &sockets(1..u16::MAX));
-        assert_eq!(known.len(), limits::OLD_ADDRESSES_MAX);
-    }
-
-    /// Symptom: the node was restarted while its rival was down, and then stopped looking for it.
+    /// Symptom: the node was restarted while its rival was down, and then stopped looking for it. After a restart
+    /// without DNS, it did not find a rival that ran.
     #[test]
     fn the_file_remembers_where_a_rival_was_found() {
         let directory = tempfile::tempdir().unwrap();
-        let addresses = Addresses::from([("a:1".to_owned(), false), ("b:1".to_owned(), true)]);
-        store(directory.path(), &addresses).unwrap();
+        let sockets = SocketAddrs::from(["127.0.0.1:1", "[::1]:1"].map(|socket| socket.parse().unwrap()));
+        let mut addresses = Addresses::from([("a:1".to_owned(), None)]);
+        for resolved in [&[([127, 0, 0, 2], 1).into()].into(), &sockets, &SocketAddrs::new()] {
+            mark_found(directory.path(), &mut addresses, "b:1", resolved);
+        }
+        assert_eq!((&addresses["a:1"], &addresses["b:1"]), (&None, &Some(sockets)));
         assert_eq!(remembered(directory.path()), addresses);
         let metadata = fs::metadata(directory.path().join(OLD_NODES)).unwrap();
         assert_eq!(metadata.permissions().mode() & 0o777, 0o644);

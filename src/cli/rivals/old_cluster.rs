@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::DirBuilder;
-use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
@@ -10,7 +9,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use tokio::net::TcpStream;
 
-use super::probe::{Reply, SocketAddrs, may_be_rival, replies, resolve_in_time};
+use super::probe::{Reply, may_be_rival, replies, resolve_in_time};
 use super::{IF_BOTH_GRANTED, IF_UNCHECKED, remembered, store};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
@@ -82,8 +81,8 @@ impl OldCluster<'_> {
                 "WARNING: DNS is slow or gives no address for {address}, so kapu cannot check it. {IF_UNCHECKED}"
             ));
         }
-        for (socket, error) in failed_sockets(address, &sockets, &replies) {
-            if accepts_connections(socket).await {
+        for (endpoint, error) in failed_endpoints(address, &replies) {
+            if accepts_connections(endpoint).await {
                 return Some(format!(
                     "a process at {address} accepts connections, but does not reply as a node ({}). A node that hangs may return, and continue the old cluster. \
                      If it belongs to a cluster that was already recovered or restored, keep that cluster. Otherwise end that process, and run this command again",
@@ -141,7 +140,7 @@ impl OldCluster<'_> {
     /// Stores the addresses at which the new node looks for rivals.
     pub fn remember(&self) -> Result<(), Failure> {
         let data_dir = self.data_dir;
-        let addresses = self.addresses().into_iter().map(|address| (address, false)).collect();
+        let addresses = self.addresses().into_iter().map(|address| (address, None)).collect();
         let created = DirBuilder::new().recursive(true).mode(0o700).create(data_dir);
         created.and_then(|()| store(data_dir, &addresses)).map_err(|error| {
             let advice = "it must belong to the user of the node, who runs this command";
@@ -153,21 +152,25 @@ impl OldCluster<'_> {
     }
 }
 
-/// The `sockets` whose status request has failed. Empty if all have failed but the name has replied: the node is then
-/// behind a proxy.
-fn failed_sockets<'a>(
-    address: &str,
-    sockets: &SocketAddrs,
-    replies: &'a BTreeMap<String, Reply>,
-) -> Vec<(SocketAddr, &'a CallError)> {
-    let with_error = |socket: &SocketAddr| Some((*socket, replies.get(&socket.to_string())?.as_ref().err()?));
-    let failed = Vec::from_iter(sockets.iter().filter_map(with_error));
-    let is_behind_proxy = failed.len() == sockets.len() && matches!(replies.get(address), Some(Ok(_)));
-    if is_behind_proxy { Vec::new() } else { failed }
+/// The endpoints in `replies` at which a node may hang: the IP addresses of `address` that gave an error, or the name
+/// itself if it has none. Empty if only the name has replied: the node is then behind a proxy.
+fn failed_endpoints<'a>(address: &str, replies: &'a BTreeMap<String, Reply>) -> Vec<(&'a String, &'a CallError)> {
+    if replies
+        .iter()
+        .all(|(endpoint, reply)| reply.is_ok() == (endpoint == address))
+    {
+        return Vec::new();
+    }
+    let endpoints = replies
+        .iter()
+        .filter(|(endpoint, _)| *endpoint != address || replies.len() == 1);
+    endpoints
+        .filter_map(|(endpoint, reply)| Some((endpoint, reply.as_ref().err()?)))
+        .collect()
 }
 
 /// Whether a process listens at `address`. The system accepts connections for a process that hangs.
-async fn accepts_connections(address: SocketAddr) -> bool {
+async fn accepts_connections(address: &str) -> bool {
     tokio::select! {
         biased;
         connected = TcpStream::connect(address) => connected.is_ok(),
@@ -184,20 +187,17 @@ mod tests {
     /// other one.
     #[test]
     fn a_reply_clears_only_its_own_numeric_address_or_a_proxy() {
-        let sockets = SocketAddrs::from([1, 2].map(|port| ([127, 0, 0, 1], port).into()));
-        let count = |replying: &[&str]| {
-            let reply = |endpoint: &str| match replying.contains(&endpoint) {
-                true => (endpoint.to_owned(), Ok(NodeStatus::default())),
-                false => (endpoint.to_owned(), Err(CallError::Request(RequestError::Expired))),
-            };
-            failed_sockets(
-                "a:1",
-                &sockets,
-                &["a:1", "127.0.0.1:1", "127.0.0.1:2"].map(reply).into(),
-            )
-            .len()
+        let count = |replying: &[&str], failing: &[&str]| {
+            let replies = replying.iter().map(|at| ((*at).to_owned(), Ok(NodeStatus::default())));
+            let errors = failing
+                .iter()
+                .map(|at| ((*at).to_owned(), Err(CallError::Request(RequestError::Expired))));
+            failed_endpoints("a:1", &replies.chain(errors).collect()).len()
         };
-        assert_eq!([count(&[]), count(&["a:1", "127.0.0.1:2"]), count(&["a:1"])], [2, 1, 0]);
+        assert_eq!(count(&[], &["a:1", "10.0.0.1:1", "10.0.0.2:1"]), 2);
+        assert_eq!(count(&["a:1", "10.0.0.1:1"], &["10.0.0.2:1"]), 1);
+        assert_eq!(count(&["a:1"], &["10.0.0.1:1"]), 0, "a proxy");
+        assert_eq!(count(&[], &["a:1"]), 1, "the next lookup may succeed");
     }
 
     /// Symptom: two remaining nodes of one cluster were recovered, and both new clusters granted the same locks. The

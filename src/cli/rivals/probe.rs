@@ -47,6 +47,12 @@ pub enum Finding {
         /// What its address has resolved to.
         sockets: SocketAddrs,
     },
+    /// A rival replies at an IP address that the name had before. This never ends the node, because an unrelated
+    /// cluster may have that address by now.
+    Moved {
+        rival: Rival,
+        socket: SocketAddr,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,9 +70,47 @@ pub struct OwnCluster<'a> {
     pub predecessors: &'a [ClusterId],
 }
 
-/// Finds out what runs at `address`. `was_found` says whether a rival was there before.
-pub async fn find(clock: &dyn Clock, node: &NodeHandle, client: &Client, address: &str, was_found: bool) -> Finding {
+/// Finds out what runs at `address`. If a rival was there before, `found_at` has its IP addresses of that time: it may
+/// keep running after its DNS record has changed.
+pub async fn find(
+    clock: &dyn Clock,
+    node: &NodeHandle,
+    client: &Client,
+    address: &str,
+    found_at: Option<&SocketAddrs>,
+) -> Finding {
     let sockets = resolve(address).await;
+    let former = found_at.map(|found_at| found_at - &sockets).unwrap_or_default();
+    let finding = find_at(clock, node, client, address, sockets, found_at.is_some()).await;
+    if matches!(finding, Finding::Rival { .. }) {
+        return finding;
+    }
+    let find_moved = async |socket: SocketAddr| match find_at(
+        clock,
+        node,
+        client,
+        &socket.to_string(),
+        [socket].into(),
+        false,
+    )
+    .await
+    {
+        Finding::Rival { rival, .. } => Some(Finding::Moved { rival, socket }),
+        _ => None,
+    };
+    let moved = FuturesUnordered::from_iter(former.into_iter().map(find_moved));
+    moved.filter_map(ready).next().await.unwrap_or(finding)
+}
+
+/// Finds out what runs at `address`, which resolves to `sockets`. `was_found` says whether a rival was there before.
+async fn find_at(
+    clock: &dyn Clock,
+    node: &NodeHandle,
+    client: &Client,
+    address: &str,
+    sockets: SocketAddrs,
+    was_found: bool,
+) -> Finding {
     // The connection to a known rival may still work without DNS.
     if sockets.is_empty() && !was_found {
         return Finding::Unresolved;

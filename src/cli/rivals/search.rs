@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::probe::Finding;
+use super::probe::{Finding, SocketAddrs};
 use super::{Addresses, IF_UNCHECKED};
 
 pub struct Search {
@@ -29,8 +29,8 @@ struct Target {
 #[derive(Debug)]
 pub struct Probe {
     pub address: String,
-    /// Whether a rival was found there before.
-    pub was_found: bool,
+    /// If a rival was found there before: its IP addresses.
+    pub found_at: Option<SocketAddrs>,
     /// Whether it belongs to the first round.
     pub is_first: bool,
     /// Whether the search could end when it began. Older findings are no reason to end it.
@@ -58,7 +58,7 @@ impl Search {
             if !target.is_being_probed {
                 target.is_being_probed = true;
                 probes.push(Probe {
-                    was_found: self.known.get(&address) == Some(&true),
+                    found_at: self.known.get(&address).cloned().flatten(),
                     address,
                     is_first: !self.has_begun,
                     may_be_last: may_end,
@@ -73,8 +73,8 @@ impl Search {
         let is_harmless = match finding {
             Finding::ThisNode | Finding::Member => true,
             // A rival that does not reply any more may return.
-            Finding::NoRival | Finding::Unresolved => !probe.was_found,
-            Finding::Rival { .. } => false,
+            Finding::NoRival | Finding::Unresolved => probe.found_at.is_none(),
+            Finding::Rival { .. } | Finding::Moved { .. } => false,
         };
         let target = self.targets.entry(probe.address.clone()).or_default();
         match finding {
@@ -97,26 +97,29 @@ impl Search {
 
     /// The text for `kapu status`, if a rival has replied to its latest probe.
     pub fn warning(&self) -> Option<String> {
-        // In this order, host names come before IP addresses.
-        self.targets
-            .iter()
-            .rev()
-            .find_map(|(address, target)| match target.finding.as_ref()? {
-                Finding::Rival { rival, .. } => Some(format!(
-                    "{} runs at {address}, and may grant the same locks; see the log",
-                    rival.kind
-                )),
-                _ => None,
-            })
+        self.targets.iter().find_map(|(address, target)| {
+            let (kind, at) = match target.finding.as_ref()? {
+                Finding::Rival { rival, .. } => (rival.kind, address.clone()),
+                Finding::Moved { rival, socket } => (rival.kind, format!("{socket}, the former address of {address}")),
+                _ => return None,
+            };
+            Some(format!(
+                "{kind} runs at {at}, and may grant the same locks; see the log"
+            ))
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::rivals::probe::Rival;
 
     fn search(was_found: bool) -> Search {
-        Search::new([("a:1".to_owned(), was_found)].into(), BTreeSet::new())
+        Search::new(
+            [("a:1".to_owned(), was_found.then(SocketAddrs::new))].into(),
+            BTreeSet::new(),
+        )
     }
 
     /// A round with one probe.
@@ -145,6 +148,23 @@ mod tests {
             round(&mut search, true, finding);
         }
         assert!(search.is_settled());
+    }
+
+    /// Symptom: `kapu status --check` passed when a member had got the name of a rival that still ran.
+    #[test]
+    fn a_rival_at_its_former_address_keeps_the_warning_only_while_it_replies() {
+        let mut search = search(true);
+        let (rival, socket) = (
+            Rival {
+                kind: "a rival",
+                may_grant: true,
+            },
+            ([127, 0, 0, 2], 1).into(),
+        );
+        round(&mut search, true, Finding::Moved { rival, socket });
+        assert!(!search.is_settled() && search.warning().unwrap().contains("runs at 127.0.0.2:1"));
+        round(&mut search, true, Finding::Member);
+        assert!(search.is_settled() && search.warning().is_none());
     }
 
     #[test]
