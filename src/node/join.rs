@@ -33,6 +33,18 @@ pub enum JoinError {
         /// The cluster to join.
         other: ClusterId,
     },
+    /// The cluster to join was recovered or restored from the cluster of the data directory.
+    #[error(
+        "the data directory belongs to node {} of cluster {}, which was recovered or restored as cluster {successor}. Do not start this data directory \
+         again, also not without --join: the old cluster could grant the same locks. To join the new one, choose an empty data directory",
+        home.node_id, home.cluster_id
+    )]
+    Replaced {
+        /// The cluster of the data directory.
+        home: Box<Home>,
+        /// The cluster to join.
+        successor: ClusterId,
+    },
     /// The cluster refused the node.
     #[error("the cluster refuses this node: {0}")]
     Refused(AdminError),
@@ -106,8 +118,7 @@ async fn find_members(
     let others = others.filter(|other| other.node != home.node_id && !other.peer_address.is_empty());
     let others: BTreeMap<_, _> = others.map(|other| (other.node, other.peer_address.clone())).collect();
     check_reachable(&config.peer_address, others.values()).map_err(StartError::from)?;
-    // If this cluster was recovered on another node, this one must not continue it.
-    let is_recovered = known().any(|status| status.predecessors.contains(&home.cluster_id));
+    let successor = known().find(|status| status.predecessors.contains(&home.cluster_id));
     match clusters.first() {
         None => {}
         Some(_) if clusters.contains(&home.cluster_id) => {
@@ -115,9 +126,13 @@ async fn find_members(
             let node = map_node(config, storage_id, Incarnation::default());
             drop(cluster.admit(Some(home.node_id), node).await);
         }
+        Some(_) if let Some(status) = successor => {
+            let (home, successor) = (Box::new(home.clone()), status.cluster_id);
+            return Err(JoinError::Replaced { home, successor });
+        }
         // The address may belong to another cluster by now, or a member has lost its data directory and has founded
         // one.
-        Some(other) if !is_recovered && has_members(env, home).await => note(format!(
+        Some(other) if has_members(env, home).await => note(format!(
             "--join leads to cluster {other}, but this node is a member of cluster {}, and continues there. Correct --join. If that node was a member, \
              too, and has lost its data directory, stop it",
             home.cluster_id

@@ -78,8 +78,8 @@ async fn the_last_node_of_three_goes_on_alone_and_the_others_cannot_come_back() 
     cluster.kill(NodeId(1));
     let successor = cluster.endpoint(NodeId(3)).to_owned();
     cluster.start_joining(NodeId(1), &successor);
-    assert_eq!(cluster.exit(NodeId(1)).await, Some(1), "{}", cluster.log(NodeId(1)));
-    assert!(cluster.log(NodeId(1)).contains("choose an empty data directory"));
+    assert_eq!(cluster.exit(NodeId(1)).await, Some(78), "{}", cluster.log(NodeId(1)));
+    assert!(cluster.log(NodeId(1)).contains("Do not start this data directory"));
 }
 
 /// Symptom: after a second recovery, a token was granted again. Cause: the tokens to skip were counted from the saved

@@ -239,7 +239,7 @@ async fn live(cluster: Cluster, node: u64, boot: u64, mut stop: oneshot::Receive
         Err(error) => Some(Ended {
             cause: match &error {
                 JoinError::Start(StartError::Storage(error)) => Cause::of_storage(error),
-                JoinError::Start(_) | JoinError::OtherCluster { .. } => Cause::Other,
+                JoinError::Start(_) | JoinError::OtherCluster { .. } | JoinError::Replaced { .. } => Cause::Other,
                 JoinError::Refused(_) => Cause::Refused,
             },
             why: format!("it did not start: {error}"),

@@ -79,6 +79,8 @@ pub async fn join(
 fn not_joined(error: JoinError) -> Failure {
     match error {
         JoinError::Start(error) => not_started(error),
+        // A service manager must not try again: the node would start while the new cluster does not reply.
+        JoinError::Replaced { .. } => Failure::new(Exit::NeedsOperator, error),
         // These depend on the node that has replied, so another attempt may succeed.
         JoinError::Refused(_) | JoinError::OtherCluster { .. } => Failure::new(Exit::No, error),
     }
