@@ -180,7 +180,7 @@ async fn not_had(args: &LockArgs, client: &Client) -> Failure {
         .flatten()
         .collect();
     let reason = match holders.is_empty() {
-        true => "it is free now. After `kapu recover`, a cluster grants no locks for some time".to_owned(),
+        true => "nobody holds it now. It was just released, or the cluster grants no locks during its pause after a recovery or a restore; `kapu status` shows that".to_owned(),
         false => holders.join("; "),
     };
     let within = match args.wait() {

@@ -57,6 +57,10 @@ pub struct ExtendArgs {
     /// The lease lasts at least this long from now: 1ms to 24h
     #[arg(long, value_name = "TIME", value_parser = duration::parse, allow_hyphen_values = true)]
     ttl: Duration,
+    /// Extend only the hold with this fencing token, as printed by `kapu try-lock`. Necessary during the pause after a
+    /// recovery or a restore
+    #[arg(long, value_name = "N", value_parser = parse_token)]
+    token: Option<u64>,
 }
 
 /// Arguments of `kapu unlock`.
@@ -241,10 +245,17 @@ pub async fn extend(args: ExtendArgs, client: &Client, output: Output) -> Result
         resource: args.name.clone(),
         owner: args.owner.clone(),
         ttl_ms: millis(args.ttl),
-        hold: HoldId::Any,
+        hold: args
+            .token
+            .map_or(HoldId::Any, |token| HoldId::Token(FencingToken(token))),
         is_final: false,
     };
     let outcome = client.request(Request::Command(command)).await?;
+    if outcome == Outcome::InvalidOwner && args.token.is_none() {
+        note(
+            "another owner has the lock, or the cluster is in its pause after a recovery or a restore; during that pause, give --token",
+        );
+    }
     report(&args.name, Some(&args.owner), outcome, output)
 }
 

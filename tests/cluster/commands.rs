@@ -46,6 +46,10 @@ async fn a_lock_is_taken_prolonged_seen_and_freed_with_the_promised_answers() {
         (code, &extended["outcome"], &extended["fencing_token"]),
         (Some(0), &"extended".into(), token)
     );
+    for (token, expected) in [(token.to_string(), 0), (u64::MAX.to_string(), 1)] {
+        let line = ["extend", "a", "--owner", me, "--ttl", "2m", "--token", &token];
+        assert_eq!(json(&cluster, &line).await.0, Some(expected));
+    }
     let (code, got) = json(&cluster, &["get", "a"]).await;
     assert_eq!(
         (code, &got["outcome"], &got["owner"]),

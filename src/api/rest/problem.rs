@@ -194,7 +194,8 @@ impl From<Outcome> for Problem {
             ),
             Outcome::InvalidOwner => Self::new(
                 Kind::OtherHolder,
-                "another owner or a later hold has the lock; if you held it, you have lost it. GET /v1/lock shows its holder and token",
+                "another owner or a later hold has the lock; if you held it, you have lost it. GET /v1/lock shows its holder and token. \
+                 During the pause after a recovery or a restore, an extension needs fencing_token",
             ),
             outcome => ClientError::unexpected(&outcome).into(),
         }
