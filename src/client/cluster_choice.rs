@@ -194,9 +194,13 @@ impl<'a> ClusterChoice<'a> {
             (Some(founding), false) => format!("{}; {founding}", counts.join("; ")),
             (None, false) => counts.join("; "),
         };
-        let is_found = self.votes.values().any(|votes| votes.is_configured);
+        let found = self.votes.values().filter(|votes| votes.is_configured).count();
         match self.configured {
-            Some(configured) if is_found => {
+            Some(configured) if found == 1 => format!(
+                "{counts}. The other endpoints may belong to another cluster called {configured}. Correct the list of endpoints{}, or give the id of the cluster",
+                self.current_endpoints()
+            ),
+            Some(configured) if found > 1 => {
                 format!("several clusters are called {configured}; give the id of one: {counts}")
             }
             Some(configured) => format!(
@@ -248,6 +252,17 @@ mod tests {
             predecessors: vec![ClusterId(cluster + 100)],
             ..NodeStatus::default()
         }
+    }
+
+    /// Symptom: after a recovery, a client with the old endpoints reported several clusters, although only one ran.
+    #[test]
+    fn several_clusters_are_reported_only_if_several_have_replied() {
+        let endpoints = endpoints(3);
+        let mut choice = ClusterChoice::new(Some("kapu"), &endpoints);
+        choice.add("a:1", &status(7, "kapu"));
+        assert!(choice.explain().starts_with("1 of 3 endpoints answered"));
+        choice.add("b:1", &status(8, "kapu"));
+        assert!(choice.explain().starts_with("several clusters"));
     }
 
     #[test]
