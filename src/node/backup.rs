@@ -24,7 +24,7 @@ pub struct Backups {
     state: Weak<dyn StateStore>,
     spawn: Arc<dyn Spawn>,
     stopped: watch::Receiver<bool>,
-    /// One permit per copy. The thread of the copy holds it: a hung disk can block that thread after the copy is closed.
+    /// One permit per copy, held by its thread: a hung disk can block that thread after the copy is closed.
     slots: Arc<Semaphore>,
     copies: Mutex<Copies>,
 }
