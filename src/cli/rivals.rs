@@ -22,7 +22,7 @@ use futures_util::stream::FuturesUnordered;
 use tempfile::NamedTempFile;
 
 pub use self::old_cluster::OldCluster;
-use self::probe::{Finding, OwnCluster, Rival, SocketAddrs, Suspect, own_addresses, rival_of};
+use self::probe::{Finding, OwnCluster, Prober, Rival, SocketAddrs, Suspect, own_addresses, rival_of};
 use self::search::{Probe, Search};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::settings::ServeConfig;
@@ -30,6 +30,7 @@ use crate::cli::warnings::Warnings;
 use crate::client::Client;
 use crate::clock::{Clock, SystemClock};
 use crate::env::Env;
+use crate::limits;
 use crate::node::{NodeHandle, stored_cluster};
 use crate::security::Credentials;
 use crate::status::Topic;
@@ -49,7 +50,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(5);
 const CALLERS_CHECK_EVERY: Duration = Duration::from_millis(100);
 const MAP_CHECK_EVERY: Duration = Duration::from_millis(10);
 
-/// The addresses to probe. If a rival was found at one: what it has resolved to then. A silent rival may return.
+/// The addresses to probe. If a rival was found at one: its IP addresses. A silent rival may return.
 type Addresses = BTreeMap<String, Option<SocketAddrs>>;
 
 fn remembered(data_dir: &Path) -> Addresses {
@@ -76,16 +77,15 @@ fn store(data_dir: &Path, addresses: &Addresses) -> io::Result<()> {
     Ok(file.persist(data_dir.join(OLD_NODES)).map(drop)?)
 }
 
-/// Stores that a rival runs at `address`, which resolves to `sockets`. They are empty if DNS has failed.
+/// Stores that a rival runs at `address`, which resolves to `sockets`. Earlier IP addresses stay, up to a limit: after
+/// a DNS change, the rival may still have replied on an open connection.
 fn mark_found(data_dir: &Path, addresses: &mut Addresses, address: &str, sockets: &SocketAddrs) {
     let found = addresses.entry(address.to_owned()).or_default();
-    if found
-        .as_ref()
-        .is_some_and(|known| known == sockets || sockets.is_empty())
-    {
+    if found.as_ref().is_some_and(|known| sockets.is_subset(known)) {
         return;
     }
-    *found = Some(sockets.clone());
+    let all = sockets.iter().chain(found.iter().flatten());
+    *found = Some(all.take(limits::CLIENT_ENDPOINTS_MAX).copied().collect());
     if let Err(error) = store(data_dir, addresses) {
         tracing::warn!("cannot write {}: {error}", data_dir.join(OLD_NODES).display());
     }
@@ -161,9 +161,8 @@ pub async fn watch(node: NodeHandle, data_dir: &Path, credentials: Credentials, 
                 Ok(client) => client,
                 Err(error) => return error.into(),
             };
-            let find = async |probe: &Probe| {
-                probe::find(&SystemClock, &node, &client, &probe.address, probe.found_at.as_ref()).await
-            };
+            let prober = Prober { node: &node, client };
+            let find = async |probe: &Probe| prober.find(&probe.address, probe.found_at.as_ref()).await;
             if let Err(failure) = search(&SystemClock, &node, data_dir, warnings, is_start, find).await {
                 return failure;
             }
@@ -323,12 +322,14 @@ mod tests {
     #[test]
     fn the_file_remembers_where_a_rival_was_found() {
         let directory = tempfile::tempdir().unwrap();
-        let sockets = SocketAddrs::from(["127.0.0.1:1", "[::1]:1"].map(|socket| socket.parse().unwrap()));
+        let sockets =
+            |ports: std::ops::Range<u16>| SocketAddrs::from_iter(ports.map(|port| ([127, 0, 0, 1], port).into()));
         let mut addresses = Addresses::from([("a:1".to_owned(), None)]);
-        for resolved in [&[([127, 0, 0, 2], 1).into()].into(), &sockets, &SocketAddrs::new()] {
-            mark_found(directory.path(), &mut addresses, "b:1", resolved);
+        for (address, ports) in [("b:1", 1..2), ("b:1", 2..3), ("b:1", 0..0), ("c:1", 1..1000)] {
+            mark_found(directory.path(), &mut addresses, address, &sockets(ports));
         }
-        assert_eq!((&addresses["a:1"], &addresses["b:1"]), (&None, &Some(sockets)));
+        assert_eq!((&addresses["a:1"], &addresses["b:1"]), (&None, &Some(sockets(1..3))));
+        assert_eq!(addresses["c:1"].iter().flatten().count(), limits::CLIENT_ENDPOINTS_MAX);
         assert_eq!(remembered(directory.path()), addresses);
         let metadata = fs::metadata(directory.path().join(OLD_NODES)).unwrap();
         assert_eq!(metadata.permissions().mode() & 0o777, 0o644);

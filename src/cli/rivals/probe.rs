@@ -14,7 +14,7 @@ use tokio::net::lookup_host;
 
 use super::IF_UNCHECKED;
 use crate::client::Client;
-use crate::clock::Clock;
+use crate::clock::{Clock, SystemClock};
 use crate::config::NodeConfig;
 use crate::error::CallError;
 use crate::limits;
@@ -70,73 +70,61 @@ pub struct OwnCluster<'a> {
     pub predecessors: &'a [ClusterId],
 }
 
-/// Finds out what runs at `address`. If a rival was there before, `found_at` has its IP addresses of that time: it may
-/// keep running after its DNS record has changed.
-pub async fn find(
-    clock: &dyn Clock,
-    node: &NodeHandle,
-    client: &Client,
-    address: &str,
-    found_at: Option<&SocketAddrs>,
-) -> Finding {
-    let sockets = resolve(address).await;
-    let former = found_at.map(|found_at| found_at - &sockets).unwrap_or_default();
-    let finding = find_at(clock, node, client, address, sockets, found_at.is_some()).await;
-    if matches!(finding, Finding::Rival { .. }) {
-        return finding;
-    }
-    let find_moved = async |socket: SocketAddr| match find_at(
-        clock,
-        node,
-        client,
-        &socket.to_string(),
-        [socket].into(),
-        false,
-    )
-    .await
-    {
-        Finding::Rival { rival, .. } => Some(Finding::Moved { rival, socket }),
-        _ => None,
-    };
-    let moved = FuturesUnordered::from_iter(former.into_iter().map(find_moved));
-    moved.filter_map(ready).next().await.unwrap_or(finding)
+/// Makes the probes of a node that runs.
+pub struct Prober<'a> {
+    pub node: &'a NodeHandle,
+    pub client: Client,
 }
 
-/// Finds out what runs at `address`, which resolves to `sockets`. `was_found` says whether a rival was there before.
-async fn find_at(
-    clock: &dyn Clock,
-    node: &NodeHandle,
-    client: &Client,
-    address: &str,
-    sockets: SocketAddrs,
-    was_found: bool,
-) -> Finding {
-    // The connection to a known rival may still work without DNS.
-    if sockets.is_empty() && !was_found {
-        return Finding::Unresolved;
+impl Prober<'_> {
+    /// Finds out what runs at `address`. If a rival was there before, `found_at` has its IP addresses: it may
+    /// keep running after its DNS record has changed.
+    pub async fn find(&self, address: &str, found_at: Option<&SocketAddrs>) -> Finding {
+        let sockets = resolve(address).await;
+        let former = found_at.map(|found_at| found_at - &sockets).unwrap_or_default();
+        let finding = self.find_at(address, sockets, found_at.is_some()).await;
+        if matches!(finding, Finding::Rival { .. }) {
+            return finding;
+        }
+        let find_moved =
+            async |socket: SocketAddr| match self.find_at(&socket.to_string(), [socket].into(), false).await {
+                Finding::Rival { rival, .. } => Some(Finding::Moved { rival, socket }),
+                _ => None,
+            };
+        let moved = FuturesUnordered::from_iter(former.into_iter().map(find_moved));
+        moved.filter_map(ready).next().await.unwrap_or(finding)
     }
-    let status = node.brief_status();
-    let own = OwnCluster {
-        name: &status.cluster,
-        id: status.cluster_id,
-        predecessors: &status.predecessors,
-    };
-    let judge = |(_, reply)| ready(rival_of(&own, &reply).map(|rival| (rival, clock.now(), reply.is_err())));
-    let found = replies(client, address, &sockets).filter_map(judge).next().await;
-    // This node or a member may have refused the request: at its peer port, or with --access and without TLS.
-    let has_refused = found.is_some_and(|(.., has_refused)| has_refused);
-    if has_refused && any_leads_to(&own_addresses(node.config()), &sockets).await {
-        return Finding::ThisNode;
-    }
-    // The status of another cluster counts even at the address of a member.
-    let has_gone = was_found && found.is_none();
-    if (has_refused || has_gone) && is_member(&node.map(), address, &sockets).await {
-        return Finding::Member;
-    }
-    match found {
-        Some((rival, at, _)) => Finding::Rival { rival, at, sockets },
-        None if sockets.is_empty() => Finding::Unresolved,
-        None => Finding::NoRival,
+
+    /// Finds out what runs at `address`, which resolves to `sockets`. `was_found`: a rival was there before.
+    async fn find_at(&self, address: &str, sockets: SocketAddrs, was_found: bool) -> Finding {
+        // The connection to a known rival may still work without DNS.
+        if sockets.is_empty() && !was_found {
+            return Finding::Unresolved;
+        }
+        let Self { node, client } = self;
+        let status = node.brief_status();
+        let own = OwnCluster {
+            name: &status.cluster,
+            id: status.cluster_id,
+            predecessors: &status.predecessors,
+        };
+        let judge = |(_, reply)| ready(rival_of(&own, &reply).map(|rival| (rival, SystemClock.now(), reply.is_err())));
+        let found = replies(client, address, &sockets).filter_map(judge).next().await;
+        // This node or a member may have refused the request: at its peer port, or with --access and without TLS.
+        let has_refused = found.is_some_and(|(.., has_refused)| has_refused);
+        if has_refused && any_leads_to(&own_addresses(node.config()), &sockets).await {
+            return Finding::ThisNode;
+        }
+        // The status of another cluster counts even at the address of a member.
+        let has_gone = was_found && found.is_none();
+        if (has_refused || has_gone) && is_member(&node.map(), address, &sockets).await {
+            return Finding::Member;
+        }
+        match found {
+            Some((rival, at, _)) => Finding::Rival { rival, at, sockets },
+            None if sockets.is_empty() => Finding::Unresolved,
+            None => Finding::NoRival,
+        }
     }
 }
 
