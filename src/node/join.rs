@@ -35,8 +35,9 @@ pub enum JoinError {
     },
     /// The cluster to join was recovered or restored from the cluster of the data directory.
     #[error(
-        "the data directory belongs to node {} of cluster {}, which was recovered or restored as cluster {successor}. Do not start this data directory \
-         again, also not without --join: the old cluster could grant the same locks. To join the new one, choose an empty data directory",
+        "the data directory belongs to node {} of cluster {}, which was recovered or restored as cluster {successor}. Both clusters could grant the same \
+         locks; keep the one that your clients have used last. If that is the new one, do not start this data directory again, also not without --join; \
+         join with an empty data directory. If it is the old one, stop the new one, and start this node again",
         home.node_id, home.cluster_id
     )]
     Replaced {
@@ -118,17 +119,17 @@ async fn find_members(
     let others = others.filter(|other| other.node != home.node_id && !other.peer_address.is_empty());
     let others: BTreeMap<_, _> = others.map(|other| (other.node, other.peer_address.clone())).collect();
     check_reachable(&config.peer_address, others.values()).map_err(StartError::from)?;
-    let successor = known().find(|status| status.predecessors.contains(&home.cluster_id));
+    // Also if other nodes of the old cluster reply: with this one, they could be a majority again.
+    if let Some(status) = known().find(|status| status.predecessors.contains(&home.cluster_id)) {
+        let (home, successor) = (Box::new(home.clone()), status.cluster_id);
+        return Err(JoinError::Replaced { home, successor });
+    }
     match clusters.first() {
         None => {}
         Some(_) if clusters.contains(&home.cluster_id) => {
             // The result is ignored: if the cluster refuses the node, its peers report the reason.
             let node = map_node(config, storage_id, Incarnation::default());
             drop(cluster.admit(Some(home.node_id), node).await);
-        }
-        Some(_) if let Some(status) = successor => {
-            let (home, successor) = (Box::new(home.clone()), status.cluster_id);
-            return Err(JoinError::Replaced { home, successor });
         }
         // The address may belong to another cluster by now, or a member has lost its data directory and has founded
         // one.

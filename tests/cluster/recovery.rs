@@ -76,10 +76,10 @@ async fn the_last_node_of_three_goes_on_alone_and_the_others_cannot_come_back() 
 
     // With `--join`, a member of the old cluster does not even start: it could continue that cluster.
     cluster.kill(NodeId(1));
-    let successor = cluster.endpoint(NodeId(3)).to_owned();
-    cluster.start_joining(NodeId(1), &successor);
+    let old_and_new = [2, 3].map(|id| cluster.endpoint(NodeId(id))).join(",");
+    cluster.start_joining(NodeId(1), &old_and_new);
     assert_eq!(cluster.exit(NodeId(1)).await, Some(78), "{}", cluster.log(NodeId(1)));
-    assert!(cluster.log(NodeId(1)).contains("Do not start this data directory"));
+    assert!(cluster.log(NodeId(1)).contains("do not start this data directory"));
 }
 
 /// Symptom: after a second recovery, a token was granted again. Cause: the tokens to skip were counted from the saved
