@@ -251,10 +251,8 @@ pub async fn extend(args: ExtendArgs, client: &Client, output: Output) -> Result
         is_final: false,
     };
     let outcome = client.request(Request::Command(command)).await?;
-    if outcome == Outcome::InvalidOwner && args.token.is_none() {
-        note(
-            "another owner has the lock, or the cluster is in its pause after a recovery or a restore; during that pause, give --token",
-        );
+    if matches!(outcome, Outcome::Paused { .. }) {
+        note("the lease was not extended. During the pause after a recovery or a restore, give --token");
     }
     report(&args.name, Some(&args.owner), outcome, output)
 }

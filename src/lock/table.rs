@@ -351,9 +351,7 @@ impl Table {
         }
         match self.room(holds, wanted) {
             None => Outcome::Busy(self.holder(resource, self.now).expect("only a held lock has no room")),
-            Some(_) if self.is_paused() => Outcome::Paused {
-                ends_in_ms: self.now.until(self.paused_until),
-            },
+            Some(_) if self.is_paused() => self.paused(),
             Some(slot) => {
                 let hold = Hold {
                     slot,
@@ -394,6 +392,11 @@ impl Table {
     /// Whether free locks are not granted at the moment. Then there are no waiters either.
     fn is_paused(&self) -> bool {
         self.now < self.paused_until
+    }
+
+    fn paused(&self) -> Outcome {
+        let ends_in_ms = self.now.until(self.paused_until);
+        Outcome::Paused { ends_in_ms }
     }
 
     /// Whether a request that names only an owner, and no hold, might refer to a hold that has already ended. This is

@@ -32,6 +32,22 @@ def test_an_empty_cluster_neither_replaces_the_backup_nor_runs_beside_the_restor
         assert "WARNING" in kapu("restore", file, "--pause=1s", "--data-dir", tmp_path / "new", "--rehearsal")
 
 
+def test_during_the_pause_an_extension_needs_its_token(tmp_path):
+    """Symptom: the reply said that another owner had the lock."""
+    with Cluster(tmp_path, []) as cluster:
+        node, file = back_up_and_lose_the_disk(cluster)
+        kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "1")
+        cluster.heal()
+        token = node.holder("a")["fencing_token"]
+        extend = ["extend", "a", "--owner=x", "--ttl=1h", "--endpoints", node.address]
+        assert "give --token" in kapu(*extend, code=1)
+        assert "extended" in kapu(*extend, f"--token={token}")
+        reply = node.send_once("POST", "/v1/extend", json={"resource": "a", "owner": "x", "ttl_ms": LONG_MS})
+        assert reply.status_code == 503 and "needs fencing_token" in reply.text
+        reply = node.post("/v1/locks/try-extend", resource="a", owner="eA==", expiresMs=LONG_MS, durability=1)
+        assert reply.json()["type"] == 103  # InvalidOwner
+
+
 def test_the_command_watch_tells_a_script_of_the_gap(tmp_path, threads):
     """Symptom: only stderr said that events were missing."""
     with Cluster(tmp_path, []) as cluster:

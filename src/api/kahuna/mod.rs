@@ -83,7 +83,7 @@ impl Call<'_> {
         Ok(Reply {
             // Clients may send their next call to this URL.
             served_from: leader.map(|address| entrance.url_of(&address)),
-            ..reply_of(outcome)
+            ..reply_of(self.operation, outcome)
         })
     }
 
@@ -141,7 +141,7 @@ fn reply(kind: ResponseType) -> Reply {
     }
 }
 
-fn reply_of(outcome: Outcome) -> Reply {
+fn reply_of(operation: Operation, outcome: Outcome) -> Reply {
     let with_token = |kind, token: u64| Reply {
         fencing_token: token.cast_signed(),
         ..reply(kind)
@@ -154,6 +154,8 @@ fn reply_of(outcome: Outcome) -> Reply {
             expires_physical: (millis(SystemClock.wall()) + holder.expires_in_ms).cast_signed(),
             ..with_token(ResponseType::Got, holder.fencing_token.0)
         },
+        // An extension of Kahuna has no token, so a retry would not help.
+        Outcome::Paused { .. } if matches!(operation, Operation::Extend) => reply(ResponseType::InvalidOwner),
         Outcome::Busy(_) | Outcome::Paused { .. } => reply(ResponseType::Busy),
         Outcome::Unlocked => reply(ResponseType::Unlocked),
         Outcome::LockDoesNotExist => reply(ResponseType::LockDoesNotExist),

@@ -186,7 +186,9 @@ impl From<Outcome> for Problem {
             }
             Outcome::Paused { ends_in_ms } => Self::new(
                 Kind::Unavailable,
-                format!("the cluster was recovered, and grants no locks for {ends_in_ms} ms"),
+                format!(
+                    "the cluster was recovered or restored, and grants no locks for {ends_in_ms} ms; until then, extend needs fencing_token"
+                ),
             ),
             Outcome::LockDoesNotExist => Self::new(
                 Kind::NotHeld,
@@ -194,8 +196,7 @@ impl From<Outcome> for Problem {
             ),
             Outcome::InvalidOwner => Self::new(
                 Kind::OtherHolder,
-                "another owner or a later hold has the lock; if you held it, you have lost it. GET /v1/lock shows its holder and token. \
-                 During the pause after a recovery or a restore, an extension needs fencing_token",
+                "another owner or a later hold has the lock; if you held it, you have lost it. GET /v1/lock shows its holder and token",
             ),
             outcome => ClientError::unexpected(&outcome).into(),
         }

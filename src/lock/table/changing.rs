@@ -17,9 +17,8 @@ impl Table {
         hold: HoldId,
         (ttl_ms, is_final): (u64, bool),
     ) -> Outcome {
-        let is_uncertain = self.is_uncertain(hold == HoldId::Any);
         let holds = self.holds.of(resource.as_str());
-        let meant = holds.iter().find(|held| !is_uncertain && held.is_meant(owner, hold));
+        let meant = holds.iter().find(|held| held.is_meant(owner, hold));
         let Some(&Hold {
             slot,
             fencing_token,
@@ -29,6 +28,9 @@ impl Table {
         else {
             return self.not_held(resource);
         };
+        if self.is_uncertain(hold == HoldId::Any) {
+            return self.paused();
+        }
         let lease_end = self.now.after(ttl_ms);
         let lease_end = if is_final { lease_end } else { lease_end.max(earlier) };
         self.set_lease_end(resource, slot, lease_end, true);
