@@ -114,7 +114,10 @@ impl From<ClientError> for Failure {
             ClientError::Unreachable { .. } | ClientError::NoLeader { .. } | ClientError::Overloaded { .. } => {
                 Exit::Unreachable
             }
-            ClientError::Full(_) | ClientError::Compacted | ClientError::PartitionsChanged => Exit::No,
+            ClientError::Full(_)
+            | ClientError::NoSession(_)
+            | ClientError::Compacted
+            | ClientError::PartitionsChanged => Exit::No,
             ClientError::WhichCluster(_) => Exit::Usage,
             ClientError::Unknown { .. } => Exit::Unknown,
             ClientError::Denied(_) => Exit::Denied,

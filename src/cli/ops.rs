@@ -148,6 +148,9 @@ pub async fn try_lock(args: TryLockArgs, client: &Client, output: Output) -> Res
         ));
     }
     let outcome = answer?;
+    if outcome == Outcome::LockDoesNotExist && owner.session().is_some() {
+        return Err(ClientError::NoSession(owner).into());
+    }
     let result = report(&args.name, Some(&owner), outcome, output);
     if result.is_err() && is_new {
         // Nobody knows the owner, so nobody could unlock the lock.

@@ -355,7 +355,7 @@ impl Acquisition {
                 Outcome::Waiting { .. } if left.is_zero() => return Ok(None),
                 Outcome::Waiting { ahead, holder } => self.report(&Waiting::InLine { ahead, holder }),
                 Outcome::LockDoesNotExist if self.wanted.owner.session().is_some() => {
-                    return Err(ClientError::unexpected(&answer.outcome));
+                    return Err(ClientError::NoSession(self.wanted.owner.clone()));
                 }
                 // `LockDoesNotExist` and `InvalidOwner` come from `confirm`: the hold ended before the extend.
                 Outcome::Busy(_) | Outcome::Paused { .. } | Outcome::LockDoesNotExist | Outcome::InvalidOwner => {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::error::Denied;
 use crate::lock::Outcome;
 use crate::security::FileError;
-use crate::types::{Full, InvalidInput};
+use crate::types::{Full, InvalidInput, Owner, SESSION_PREFIX};
 
 /// Why an operation has no outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -65,6 +65,12 @@ pub enum ClientError {
     /// Definite: a limit is reached: for held locks, for the waiters of a lock, or for watchers.
     #[error(transparent)]
     Full(#[from] Full),
+    /// Definite: the owner is the name of a session that does not exist in the partition of the lock.
+    #[error(
+        "the owner {0} is the name of a session, but the partition of this lock has no such session; open it first, or choose an owner that does not \
+         begin with {SESSION_PREFIX}"
+    )]
+    NoSession(Owner),
     /// The cluster does not keep the events at the position of a watch any more, or never had them. The state of the
     /// locks can be read with a list.
     #[error(

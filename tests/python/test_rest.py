@@ -532,3 +532,10 @@ def test_the_command_list_waits_for_a_node_that_restarts(tmp_path, name, threads
             server.accept()[0].close()
         cluster.heal()
         assert name in listed.result()
+
+
+def test_the_commands_explain_an_owner_that_names_no_open_session(follower, name):
+    """Symptom: `kapu lock` ended with 70, and said that the result was unknown."""
+    arguments = [name, "--owner=.session/0/missing", "--endpoints", follower.address]
+    assert "no such session" in kapu("try-lock", *arguments, code=1)
+    assert "no such session" in kapu("lock", *arguments, "--", "true", code=1)
