@@ -347,6 +347,8 @@ pub const REMOVAL_CHECK_MS_MAX: u64 = 1_000;
 pub const EARLIER_LIVES_MAX: usize = 1_024;
 /// A node remembers the addresses of at most this number of callers from other clusters with the same name.
 pub const FOREIGN_CALLERS_MAX: usize = 16;
+/// The search for a second cluster probes and remembers at most this number of IP addresses for one host name.
+pub const NAME_ADDRESSES_MAX: usize = 64;
 /// The maximum number of terms that an election skips, at random. So the terms of two histories differ, if a majority
 /// of the disks was replaced by old copies, and a replica detects that its committed entries are not those of the
 /// leader. 2^48 elections are possible.

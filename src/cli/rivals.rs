@@ -85,7 +85,7 @@ fn mark_found(data_dir: &Path, addresses: &mut Addresses, address: &str, sockets
         return;
     }
     let all = sockets.iter().chain(found.iter().flatten());
-    *found = Some(all.take(limits::CLIENT_ENDPOINTS_MAX).copied().collect());
+    *found = Some(all.take(limits::NAME_ADDRESSES_MAX).copied().collect());
     if let Err(error) = store(data_dir, addresses) {
         tracing::warn!("cannot write {}: {error}", data_dir.join(OLD_NODES).display());
     }
@@ -329,7 +329,7 @@ mod tests {
             mark_found(directory.path(), &mut addresses, address, &sockets(ports));
         }
         assert_eq!((&addresses["a:1"], &addresses["b:1"]), (&None, &Some(sockets(1..3))));
-        assert_eq!(addresses["c:1"].iter().flatten().count(), limits::CLIENT_ENDPOINTS_MAX);
+        assert_eq!(addresses["c:1"].iter().flatten().count(), limits::NAME_ADDRESSES_MAX);
         assert_eq!(remembered(directory.path()), addresses);
         let metadata = fs::metadata(directory.path().join(OLD_NODES)).unwrap();
         assert_eq!(metadata.permissions().mode() & 0o777, 0o644);

@@ -81,8 +81,8 @@ impl OldCluster<'_> {
                 "WARNING: DNS is slow or gives no address for {address}, so kapu cannot check it. {IF_UNCHECKED}"
             ));
         }
-        for (endpoint, error) in failed_endpoints(address, &replies) {
-            if accepts_connections(endpoint).await {
+        for (endpoint, error) in failed_endpoints(address, replies) {
+            if accepts_connections(&endpoint).await {
                 return Some(format!(
                     "a process at {address} accepts connections, but does not reply as a node ({}). A node that hangs may return, and continue the old cluster. \
                      If it belongs to a cluster that was already recovered or restored, keep that cluster. Otherwise end that process, and run this command again",
@@ -154,18 +154,18 @@ impl OldCluster<'_> {
 
 /// The endpoints in `replies` at which a node may hang: the IP addresses of `address` that gave an error, or the name
 /// itself if it has none. Empty if only the name has replied: the node is then behind a proxy.
-fn failed_endpoints<'a>(address: &str, replies: &'a BTreeMap<String, Reply>) -> Vec<(&'a String, &'a CallError)> {
-    if replies
-        .iter()
-        .all(|(endpoint, reply)| reply.is_ok() == (endpoint == address))
-    {
+fn failed_endpoints(address: &str, mut replies: BTreeMap<String, Reply>) -> Vec<(String, CallError)> {
+    let by_name = replies.remove_entry(address);
+    let is_behind_proxy = matches!(by_name, Some((_, Ok(_)))) && replies.values().all(Result::is_err);
+    if is_behind_proxy {
         return Vec::new();
     }
-    let endpoints = replies
-        .iter()
-        .filter(|(endpoint, _)| *endpoint != address || replies.len() == 1);
-    endpoints
-        .filter_map(|(endpoint, reply)| Some((endpoint, reply.as_ref().err()?)))
+    if replies.is_empty() {
+        replies.extend(by_name);
+    }
+    let errors = replies.into_iter();
+    errors
+        .filter_map(|(endpoint, reply)| Some((endpoint, reply.err()?)))
         .collect()
 }
 
@@ -192,7 +192,7 @@ mod tests {
             let errors = failing
                 .iter()
                 .map(|at| ((*at).to_owned(), Err(CallError::Request(RequestError::Expired))));
-            failed_endpoints("a:1", &replies.chain(errors).collect()).len()
+            failed_endpoints("a:1", replies.chain(errors).collect()).len()
         };
         assert_eq!(count(&[], &["a:1", "10.0.0.1:1", "10.0.0.2:1"]), 2);
         assert_eq!(count(&["a:1", "10.0.0.1:1"], &["10.0.0.2:1"]), 1);

@@ -174,7 +174,7 @@ pub fn own_addresses(config: &NodeConfig) -> BTreeSet<String> {
 /// Empty if the lookup fails. Only the resolver of the system limits its time.
 async fn resolve(address: &str) -> SocketAddrs {
     let sockets = lookup_host(address).await.into_iter().flatten();
-    sockets.take(limits::CLIENT_ENDPOINTS_MAX).collect()
+    sockets.take(limits::NAME_ADDRESSES_MAX).collect()
 }
 
 /// Whether one of `addresses` resolves to one of `sockets`.
