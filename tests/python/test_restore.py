@@ -89,6 +89,21 @@ def test_a_second_restored_node_ends_and_the_first_shows_its_pause(tmp_path):
         second.kill()
 
 
+def test_a_rival_is_found_at_the_ip_address_that_its_name_had_before(tmp_path):
+    with Cluster(tmp_path, []) as cluster:
+        rival, file = back_up_and_lose_the_disk(cluster)
+        kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "other/1")
+        moved = free_address()
+        (tmp_path / "other/1/old-nodes").write_text(f"{moved} {rival.address} found\n")
+        cluster.heal()
+        with Cluster(tmp_path / "other", []) as restored:
+            node = restored.nodes[0]
+            warning = f"runs at {rival.address}, the former address of {moved}"
+            poll(lambda: warning in kapu("status", "--check", "--endpoints", node.address, code=1))
+            rival.kill()
+            node.logs(f"the second cluster at {moved} does not reply any more")
+
+
 def test_a_restored_node_ends_beside_a_node_with_other_certificates(tmp_path):
     with Cluster(tmp_path, []) as cluster:
         node, file = back_up_and_lose_the_disk(cluster)

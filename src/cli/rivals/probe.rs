@@ -55,6 +55,12 @@ pub enum Finding {
     },
 }
 
+impl Finding {
+    pub const fn has_rival(&self) -> bool {
+        matches!(self, Self::Rival { .. } | Self::Moved { .. })
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rival {
     /// What it is, for users.
@@ -166,9 +172,13 @@ pub async fn resolve_in_time(clock: &dyn Clock, address: &str) -> Option<SocketA
     }
 }
 
+/// With the address at which it listens for peers, a node often recognizes itself without DNS.
 pub fn own_addresses(config: &NodeConfig) -> BTreeSet<String> {
-    let peer = config.peer_listen.is_some().then_some(&config.peer_address);
-    peer.into_iter().chain([&config.client_address]).cloned().collect()
+    let peer = config
+        .peer_listen
+        .iter()
+        .flat_map(|listen| [listen, &config.peer_address]);
+    peer.chain([&config.client_address]).cloned().collect()
 }
 
 /// Empty if the lookup fails. Only the resolver of the system limits its time.

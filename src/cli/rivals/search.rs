@@ -77,6 +77,9 @@ impl Search {
             Finding::Rival { .. } | Finding::Moved { .. } => false,
         };
         let target = self.targets.entry(probe.address.clone()).or_default();
+        if target.finding.as_ref().is_some_and(Finding::has_rival) && !finding.has_rival() {
+            tracing::info!("the second cluster at {} does not reply any more", probe.address);
+        }
         match finding {
             Finding::ThisNode => drop(self.own.insert(probe.address)),
             Finding::Unresolved if target.finding != Some(Finding::Unresolved) => tracing::warn!(
