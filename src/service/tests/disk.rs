@@ -1,4 +1,4 @@
-//! A node whose state store hangs.
+//! A node whose disk hangs.
 
 use std::sync::Mutex;
 
@@ -13,6 +13,16 @@ use crate::storage::memory::{self, MemoryState};
 use crate::storage::{
     InstallWrite, Loaded, Opened, StageWrite, StateSnapshot, StateStore, StateWrite, StorageError, VisitRow,
 };
+
+/// The environment and the settings of a single node in memory, with the paused time of tokio.
+fn single_node() -> (Env, NodeConfig) {
+    let world = Env {
+        clock: paused::clock(),
+        ..Env::memory(&MemoryNetwork::default()).unwrap()
+    };
+    let voters = BTreeMap::from([(NodeId(1), "node-1:1".to_owned())]);
+    (world, NodeConfig::voter(NodeId(1), &voters))
+}
 
 /// Keeps the writes in `held`, as long as that is `Some`.
 struct HeldState {
@@ -52,16 +62,12 @@ impl StateStore for HeldState {
 /// Symptom: the writes to `state.redb` hung and the log grew without a limit, but the node looked healthy.
 #[tokio::test(start_paused = true)]
 async fn a_node_whose_state_store_hangs_says_so_and_still_grants_locks() {
-    let (clock, world) = (paused::clock(), Env::memory(&MemoryNetwork::default()).unwrap());
-    let world = Env {
-        clock: Arc::clone(&clock),
-        ..world
-    };
+    let (world, config) = single_node();
+    let clock = Arc::clone(&world.clock);
     let store = Arc::new(HeldState {
         state: MemoryState::default(),
         held: Some(Vec::new()).into(),
     });
-    let config = NodeConfig::voter(NodeId(1), &BTreeMap::from([(NodeId(1), "node-1:1".to_owned())]));
     let (state, machines) = (Arc::clone(&store), machines(FencingToken(1)));
     let builder = Node::builder(world.clone(), config, move |partition| machines(partition));
     let builder = builder.storage(move |identity, _| {
@@ -107,13 +113,9 @@ impl Spawn for HeldBackups {
 /// Symptom: callers left after they had opened a copy, and the node got one more blocked thread for each of them.
 #[tokio::test(start_paused = true)]
 async fn a_copy_for_a_backup_counts_until_its_thread_has_ended() {
-    let (clock, threads) = (paused::clock(), Arc::new(HeldBackups::default()));
-    let world = Env {
-        clock: Arc::clone(&clock),
-        spawn: Arc::clone(&threads) as Arc<dyn Spawn>,
-        ..Env::memory(&MemoryNetwork::default()).unwrap()
-    };
-    let config = NodeConfig::voter(NodeId(1), &BTreeMap::from([(NodeId(1), "node-1:1".to_owned())]));
+    let (mut world, config) = single_node();
+    let (clock, threads) = (Arc::clone(&world.clock), Arc::new(HeldBackups::default()));
+    world.spawn = Arc::clone(&threads) as Arc<dyn Spawn>;
     let node = crate::service::start(world, config, FencingToken(1)).await.unwrap();
     let handle = node.handle();
     handle.wait_for_leader(PartitionId(0)).await.unwrap();
