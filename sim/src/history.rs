@@ -93,6 +93,9 @@ pub struct Operation {
     pub token: Option<u64>,
     /// The remaining lease, if the outcome has one.
     pub lease_ms: Option<u64>,
+    /// The fencing token with which the request names its hold.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub named_token: Option<u64>,
     /// The holder, with `Got` and `Busy`.
     pub holder: Option<String>,
     /// How many holders the caller allows, if it tries to take a lock that others may share.
@@ -214,6 +217,7 @@ mod tests {
             holder: (outcome == Seen::Got).then(|| "holder".to_owned()),
             permits: None,
             slot: None,
+            named_token: None,
         }
     }
 

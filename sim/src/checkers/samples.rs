@@ -151,6 +151,7 @@ pub fn operation(op: Op, owner: &str, (call, back): (u64, u64), outcome: Seen) -
         holder: None,
         permits: None,
         slot: None,
+        named_token: None,
     }
 }
 

@@ -121,6 +121,7 @@ mod tests {
             holder: None,
             permits: None,
             slot: None,
+            named_token: None,
         }
     }
 

@@ -78,8 +78,12 @@ impl HistoryRecorder {
         let state = self.state();
         let acquisitions = Acquisitions::of(&state.operations, &state.named);
         let mut operations = state.operations.clone();
-        let attempts = operations.iter_mut().zip(&state.named);
-        attempts.for_each(|(operation, named)| acquisitions.number_owner(operation, *named));
+        for (operation, named) in operations.iter_mut().zip(&state.named) {
+            acquisitions.number_owner(operation, *named);
+            if let HoldId::Token(token) = named {
+                operation.named_token = Some(token.0);
+            }
+        }
         operations
     }
 
@@ -241,6 +245,7 @@ fn describe(client: u64, request: &Request, call_ns: u64) -> Operation {
         holder: None,
         permits,
         slot: None,
+        named_token: None,
     }
 }
 

@@ -155,6 +155,7 @@ impl World {
             holder: None,
             permits: None,
             slot: None,
+            named_token: None,
         });
         self.send(at, client);
     }

@@ -22,8 +22,6 @@ pub struct Known<'e> {
     pub return_ns: u64,
     /// The token in the outcome; zero if it has none.
     pub token: u64,
-    /// For `InvalidOwner`: the token of the last grant that its owner had received before the call, if there was one.
-    pub last_granted_token: Option<u64>,
     /// The earliest end of the lease in the outcome.
     pub ends_ns: u64,
 }
@@ -97,15 +95,7 @@ impl<'e> History<'e> {
     fn add_known(&mut self, time: LeaseTime, operation: &'e Operation, owner: OwnerId, return_ns: u64) {
         let last_used_ns = &mut self.last_used_ns[index(owner)];
         *last_used_ns = return_ns.max(*last_used_ns);
-        let is_own_grant = |known: &&Known<'_>| {
-            known.owner == owner && known.operation.outcome == Seen::Locked && known.return_ns <= operation.call_ns
-        };
-        let last_granted_token = match operation.outcome {
-            Seen::InvalidOwner => self.known.iter().rfind(is_own_grant).map(|grant| grant.token),
-            _ => None,
-        };
         self.known.push(Known {
-            last_granted_token,
             operation,
             owner,
             return_ns,

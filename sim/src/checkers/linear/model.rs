@@ -59,7 +59,7 @@ impl Lock {
             (Op::TryLock | Op::Lock, Seen::Busy) => (self.holder.is_some() && own.is_none()).then_some(self),
             (Op::Extend | Op::Finish | Op::Unlock, Seen::InvalidOwner) => {
                 // A delayed attempt can give the owner a second hold. The token of the first one does not fit it.
-                let is_second = |own: Holder| known.last_granted_token.is_some_and(|token| token != own.token);
+                let is_second = |own: Holder| operation.named_token.is_some_and(|token| token != own.token);
                 (self.holder.is_some() && own.is_none_or(is_second)).then_some(self)
             }
             (Op::Extend | Op::Finish | Op::Unlock | Op::Get, Seen::LockDoesNotExist) => {

@@ -84,10 +84,15 @@ fn only_the_holder_can_release() {
 /// Cause: it accepted such a refusal only if another answer had shown the second hold.
 #[test]
 fn an_owner_is_refused_if_a_delayed_attempt_gave_it_a_second_hold() {
-    let refused = || operation(Op::Unlock, "a", (6, 7), Seen::InvalidOwner);
+    let refused = |named_token| Operation {
+        named_token,
+        ..operation(Op::Unlock, "a", (6, 7), Seen::InvalidOwner)
+    };
     let held = || vec![unknown(Op::TryLock, "a", 0), locked("a", (2, 3), 1)];
-    assert!(after([held(), vec![unlocked("a", (4, 5))]].concat(), refused()));
-    assert!(!after(held(), refused()), "the first hold has not ended");
+    let released = || [held(), vec![unlocked("a", (4, 5))]].concat();
+    assert!(after(released(), refused(Some(1))));
+    assert!(!after(released(), refused(None)), "it names any hold of the owner");
+    assert!(!after(held(), refused(Some(1))), "the first hold has not ended");
 }
 
 #[test]
