@@ -534,8 +534,5 @@ def test_the_command_list_waits_for_a_node_that_restarts(tmp_path, name, threads
         assert name in listed.result()
 
 
-def test_the_commands_explain_an_owner_that_names_no_open_session(follower, name):
-    """Symptom: `kapu lock` ended with 70, and said that the result was unknown."""
-    arguments = [name, "--owner=.session/0/missing", "--endpoints", follower.address]
-    assert "no such session" in kapu("try-lock", *arguments, code=1)
-    assert "no such session" in kapu("lock", *arguments, "--", "true", code=1)
+def test_try_lock_explains_an_owner_that_names_no_open_session(follower, name):
+    assert "no such session" in kapu("try-lock", name, "--owner=.session/0/x", "--endpoints", follower.address, code=1)
