@@ -299,7 +299,8 @@ pub const WATCHED_PARTITIONS_MAX: usize = PIPELINE_WAITERS_MAX;
 /// A REST watch counts as at least this many requests. Otherwise the watches at one node could take all
 /// [`WATCHERS_MAX_DEFAULT`] places of a partition.
 pub const WATCH_WEIGHT_MIN: u32 = 16;
-/// The maximum number of requests in progress in one stream of Kahuna or etcd. At the limit, the stream is not read.
+/// The maximum number of requests in progress that the streams of Kahuna and etcd on one connection share. Each stream
+/// may have one more. At the limit, a stream is not read.
 pub const STREAM_REQUESTS_MAX: usize = 256;
 /// The maximum number of partitions in which one call renews or ends a lease of etcd at a time. The limit is not shared
 /// between calls, because a lease in a partition without a leader must not delay other leases.

@@ -4,16 +4,16 @@
 //! end, and would count towards the limits that all clients of the node share.
 
 use std::future::ready;
+use std::sync::Arc;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt as _};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::clock::BoxFuture;
 use crate::env::Spawn;
-use crate::limits;
 
 /// The task for the requests of one stream. Dropping this cancels them.
 ///
@@ -49,15 +49,32 @@ impl StreamTask {
 
 /// Replies in any order. An error ends the stream, and the end of the stream cancels its requests. But if a request
 /// cannot be read, the earlier ones get their replies first.
+///
+/// The stream may always have one request in progress, so that other streams cannot block it. Each further request
+/// needs one of the `shared` permits of its connection.
 pub fn answer_each<R, T: Send + 'static, F: Future<Output = Result<T, Status>> + Send + 'static>(
     task: StreamTask,
+    shared: Arc<Semaphore>,
     requests: impl Stream<Item = Result<R, Status>>,
     answer: impl Fn(R) -> F,
 ) -> impl Stream<Item = Result<T, Status>> {
-    let start = move |request| {
+    let own = Arc::new(Semaphore::new(1));
+    let admit = move |request| {
+        let [own, shared] = [&own, &shared].map(|permits| Arc::clone(permits).acquire_owned());
+        async {
+            tokio::select! {
+                biased;
+                permit = own => (request, permit),
+                permit = shared => (request, permit),
+            }
+        }
+    };
+    let start = move |(request, permit)| {
         let (work, (sender, reply)) = (answer(request), oneshot::channel());
         task.run(async { drop(sender.send(work.await)) });
         async {
+            // A reply that the client has not read counts too.
+            let _permit = permit;
             reply
                 .await
                 .map_err(|_| Status::unknown("the node dropped the request"))?
@@ -68,7 +85,7 @@ pub fn answer_each<R, T: Send + 'static, F: Future<Output = Result<T, Status>> +
         // The error is the last item, so there is room for it.
         ready(request.map_err(|error| broken.try_send(error)).ok())
     });
-    let replies = readable.map(start).buffer_unordered(limits::STREAM_REQUESTS_MAX);
+    let replies = readable.then(admit).map(start).buffer_unordered(usize::MAX);
     replies.chain(ReceiverStream::new(error).map(Err))
 }
 
@@ -79,11 +96,20 @@ mod tests {
     use super::*;
     use crate::env::TokioSpawn;
 
+    fn permits(count: usize) -> Arc<Semaphore> {
+        Arc::new(Semaphore::new(count))
+    }
+
     /// Two requests, each of which ends when the test sends its reply.
     fn two_requests() -> ([oneshot::Sender<u8>; 2], impl Stream<Item = Result<u8, Status>>) {
         let ((first, one), (second, two)) = (oneshot::channel(), oneshot::channel());
         let answer = |reply: oneshot::Receiver<u8>| reply.map(|reply| Ok(reply.unwrap()));
-        let replies = answer_each(StreamTask::start(&TokioSpawn), stream::iter([Ok(one), Ok(two)]), answer);
+        let replies = answer_each(
+            StreamTask::start(&TokioSpawn),
+            permits(100),
+            stream::iter([Ok(one), Ok(two)]),
+            answer,
+        );
         ([first, second], replies)
     }
 
@@ -93,10 +119,35 @@ mod tests {
         let ((mut running, is_running), (go, may_end)) = (oneshot::channel::<()>(), oneshot::channel::<()>());
         let answer = async |(_is_running, may_end): (_, oneshot::Receiver<()>)| Ok(may_end.await);
         let requests = stream::iter([Ok((is_running, may_end))]);
-        let mut replies = Box::pin(answer_each(StreamTask::start(&TokioSpawn), requests, answer));
+        let mut replies = Box::pin(answer_each(
+            StreamTask::start(&TokioSpawn),
+            permits(100),
+            requests,
+            answer,
+        ));
         assert!(replies.next().now_or_never().is_none());
         go.send(()).unwrap();
         running.closed().await;
+    }
+
+    /// Symptom: one connection with 1,000 streams of keep-alives took 1.5 GiB, and the leases of other clients ended.
+    #[tokio::test]
+    async fn the_streams_of_a_connection_share_a_limit_but_each_has_one_request() {
+        let (shared, started) = (permits(5), std::cell::Cell::new(0));
+        let answer = |()| {
+            started.set(started.get() + 1);
+            std::future::pending::<Result<(), Status>>()
+        };
+        let open = || {
+            let (task, requests) = (StreamTask::start(&TokioSpawn), stream::repeat(Ok(())).take(20));
+            let mut replies = Box::pin(answer_each(task, Arc::clone(&shared), requests, answer));
+            assert!(replies.next().now_or_never().is_none());
+            replies
+        };
+        let streams = [open(), open(), open()];
+        assert_eq!(started.get(), 5 + 3);
+        drop(streams);
+        assert_eq!(shared.available_permits(), 5);
     }
 
     /// Symptom: with several threads, an unlock overtook the lock request before it, and the lock stayed held.
@@ -105,7 +156,7 @@ mod tests {
         let (started, mut order) = mpsc::unbounded_channel();
         let requests = stream::iter((0..1_000).map(move |number| Ok((number, started.clone()))));
         let answer = async |(number, started): (u32, mpsc::UnboundedSender<u32>)| Ok(started.send(number));
-        let replies = answer_each(StreamTask::start(&TokioSpawn), requests, answer);
+        let replies = answer_each(StreamTask::start(&TokioSpawn), permits(100), requests, answer);
         TokioSpawn.spawn("stream", Box::pin(replies.for_each(async |_| ())));
         for number in 0..1_000 {
             assert_eq!(order.recv().await, Some(number));
@@ -125,7 +176,9 @@ mod tests {
     #[tokio::test]
     async fn a_request_that_cannot_be_read_ends_the_stream_after_the_earlier_replies() {
         let requests = stream::iter([Ok(1), Err(Status::out_of_range("too large")), Ok(3)]);
-        let replies = answer_each(StreamTask::start(&TokioSpawn), requests, async |number| Ok(number));
+        let replies = answer_each(StreamTask::start(&TokioSpawn), permits(100), requests, async |number| {
+            Ok(number)
+        });
         let replies: Vec<_> = replies.map(|reply| reply.map_err(|error| error.code())).collect().await;
         assert_eq!(replies, [Ok(1), Err(tonic::Code::OutOfRange)]);
     }

@@ -24,6 +24,7 @@ struct Shared {
     /// Set by a TLS handshake.
     certificate: OnceLock<Option<Certificate>>,
     waiters: OnceLock<Arc<Semaphore>>,
+    stream_permits: OnceLock<Arc<Semaphore>>,
 }
 
 impl ConnectionState {
@@ -77,6 +78,12 @@ impl ConnectionState {
             .waiters
             .get_or_init(|| Semaphore::new(limits::CONNECTION_WAITERS_MAX).into());
         Arc::clone(waiters).try_acquire_owned().ok()
+    }
+
+    /// The permits for requests that its streams of Kahuna and etcd share.
+    pub fn stream_permits(&self) -> Arc<Semaphore> {
+        let create = || Semaphore::new(limits::STREAM_REQUESTS_MAX).into();
+        Arc::clone(self.0.stream_permits.get_or_init(create))
     }
 
     fn clients(&self) -> MutexGuard<'_, BTreeMap<Identity, Arc<Authenticated>>> {

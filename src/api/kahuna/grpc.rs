@@ -13,6 +13,7 @@ use crate::api::grpc::timeout_of;
 use crate::api::services::route;
 use crate::api::streams::answer_each;
 use crate::limits;
+use crate::server::ConnectionState;
 
 pub fn router() -> Router {
     route(LockerServer::new(LockerApi).max_decoding_message_size(limits::REQUEST_BYTES_MAX))
@@ -147,7 +148,8 @@ impl Locker for LockerApi {
     ) -> Result<Response<Self::BatchClientLockRequestsStream>, Status> {
         let (entrance, sender) = (Entrance::of(&requests), Entrance::of(&requests));
         let answer = move |request| Self.answer(sender.clone(), request);
-        let answers = answer_each(entrance.stream_task(), requests.into_inner(), answer);
+        let permits = ConnectionState::of(requests.extensions()).stream_permits();
+        let answers = answer_each(entrance.stream_task(), permits, requests.into_inner(), answer);
         Ok(Response::new(entrance.replies(answers)))
     }
 }
