@@ -82,3 +82,27 @@ def test_a_session_that_got_no_link_does_not_block_the_next_lease(tmp_path):
             locks.Lock(lock_pb2.LockRequest(name=elsewhere.encode(), lease=2), timeout=TIMEOUT)
         leases.LeaseRevoke(lease_pb2.LeaseRevokeRequest(ID=2), timeout=TIMEOUT)
         poll(lambda: not cluster.nodes[0].get("/v1/locks", prefix=".session/").json()["items"])
+
+
+def test_a_keep_alive_that_a_limit_refuses_still_renews_the_locks(tmp_path):
+    """Symptom: a lease lost its locks, because it had a link to a partition that had no room for its session."""
+    with Cluster(tmp_path, ["--owner-locks-max", 2], partitions=3) as cluster, cluster.nodes[0].channel() as channel:
+        node, leases, lease = cluster.nodes[0], lease_pb2_grpc.LeaseStub(channel), f"{3:016x}"
+        name = next(name for name in "abcdefghijkl" if partition_of(name, 3) == 1)
+        leases.LeaseGrant(lease_pb2.LeaseGrantRequest(ID=3, TTL=600), timeout=TIMEOUT)
+        lock_pb2_grpc.LockStub(channel).Lock(lock_pb2.LockRequest(name=name.encode(), lease=3), timeout=TIMEOUT)
+        assert lock(node, f".session/0/lease/{lease}/2", f".session/0/lease/{lease}").ok
+        assert all(lock(node, f".session/2/{filler}", f"lease {lease} in 2").ok for filler in "ab")
+
+        def keep_alive():
+            return next(leases.LeaseKeepAlive(iter([lease_pb2.LeaseKeepAliveRequest(ID=3)]), timeout=TIMEOUT))
+
+        def is_renewed():
+            with pytest.raises(grpc.RpcError, match="RESOURCE_EXHAUSTED"):
+                keep_alive()
+            session = node.holder(f".session/1/lease/{lease}")
+            return session["held_for_ms"] + session["expires_in_ms"] > 600_500
+
+        poll(is_renewed)
+        node.post("/v1/unlock", resource=".session/2/a", owner=f"lease {lease} in 2")
+        assert keep_alive().TTL == 600
