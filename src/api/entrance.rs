@@ -35,7 +35,7 @@ pub const CLUSTER_KEY: &str = "kapu-cluster";
 /// The header or metadata with the client address of the leader.
 pub const LEADER_KEY: &str = "kapu-leader-address";
 
-const STOPPING: &str = "this node is stopping; repeat the call at another node";
+pub const STOPPING: &str = "this node is stopping; repeat the call at another node";
 
 /// The replies of a gRPC stream.
 pub type Replies<T> = BoxStream<'static, Result<T, Status>>;
@@ -295,12 +295,19 @@ impl Entrance {
         async move { drop(running.changed().await) }
     }
 
+    /// Completes when the node stops, with the error for a call that waits.
+    pub async fn stop_error(&self) -> ClientError {
+        self.stopped().await;
+        let last = STOPPING.to_owned();
+        ClientError::Unknown { last }
+    }
+
     /// Ends a call that waits with an error when the node stops.
     pub async fn until_stopped<T>(&self, call: impl Future<Output = Result<T, ClientError>>) -> Result<T, ClientError> {
         tokio::select! {
             biased;
             result = call => result,
-            () = self.stopped() => Err(ClientError::Unknown { last: STOPPING.to_owned() }),
+            error = self.stop_error() => Err(error),
         }
     }
 

@@ -342,6 +342,23 @@ def test_waiters_get_the_lock_in_order(cluster, follower, threads, name, partiti
     assert tokens == sorted(set(tokens))
 
 
+def test_a_node_that_stops_keeps_the_places_of_its_waiters_and_tells_its_watchers(cluster, follower, threads, name):
+    """Symptom: a rolling restart sent waiters to the end of the line, and ended watches as if they were complete."""
+    other, body = cluster.nodes[1], {"resource": name, "ttl_ms": LONG_MS, "wait_ms": LONG_MS}
+    lock(other, name, "a")
+    call = threads.submit(follower.send_once, "POST", "/v1/lock", json=body | {"owner": "b"})
+    poll(lambda: other.waiters(name))
+    with watch(follower, resource=name) as events:
+        started = next(events)
+        follower.process.terminate()
+        last = next(events)
+    assert last["event"] == "failed" and last["id"] and "is stopping" in last["detail"], (started, last)
+    assert problem(call.result()) == (504, "unknown")
+    assert follower.process.wait(TIMEOUT) == 0
+    follower.kill()
+    assert other.waiters(name) == ["b"]
+
+
 def test_a_waiter_leaves_the_line_after_its_timeout(follower, name):
     lock(follower, name, "a")
     assert problem(lock(follower, name, "b", wait_ms=200)) == (423, "busy")

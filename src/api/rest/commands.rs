@@ -43,7 +43,7 @@ pub struct Lock {
     #[serde(default)]
     #[schema(max_length = 4096)]
     info: String,
-    /// How long the lock stays closed if the owner loses it after its first extend, in milliseconds.
+    /// How long the lock stays closed if the owner loses it after its first extend or keep-alive, in milliseconds.
     #[serde(default, deserialize_with = "whole_ms")]
     #[schema(maximum = 86_400_000)]
     lock_delay_ms: u32,
@@ -89,8 +89,9 @@ pub async fn lock(Extension(entrance): Node, Json(body): Json<Lock>) -> Result<R
     while waited_ms < body.wait_ms && matches!(answered.outcome, Outcome::Busy(_) | Outcome::Paused { .. }) {
         // From here on, the owner may get the lock although a request fails.
         let proxy = entrance.proxy();
-        let turn = proxy.wait_for_turn(&wanted, Duration::from_millis(body.wait_ms - waited_ms));
-        entrance.until_stopped(turn).await.map_err(|error| match error {
+        let left = Duration::from_millis(body.wait_ms - waited_ms);
+        let turn = proxy.wait_for_turn(&wanted, left, entrance.stop_error());
+        turn.await.map_err(|error| match error {
             ClientError::Full(_) | ClientError::NotNow(_) => error.into(),
             error => Problem::new(Kind::Unknown, error),
         })?;

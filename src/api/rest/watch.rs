@@ -13,8 +13,10 @@ use utoipa::{IntoParams, ToSchema};
 use super::Node;
 use super::extract::Params;
 use super::problem::{Kind, Problem};
+use crate::api::entrance::STOPPING;
 use crate::client::{ClientError, Watch, WatchTarget};
 use crate::limits::{WATCH_WEIGHT_MIN, WATCHED_PARTITIONS_MAX};
+use crate::lock;
 use crate::types::{Resource, check_prefix};
 
 #[derive(Deserialize, IntoParams)]
@@ -87,8 +89,10 @@ pub async fn watch(
         }
     };
     let started = event(&watch, serde_json::Map::new()).event("started");
-    let events = stream::iter([started]).chain(stream::unfold(Some(watch), move |watch| next(watch, prefix.clone())));
-    let events = events.take_until(entrance.stopped()).map(move |event| {
+    let further = stream::unfold(Some(watch), move |watch| {
+        next(watch, prefix.clone(), entrance.stopped())
+    });
+    let events = stream::iter([started]).chain(further).map(move |event| {
         // The watch counts until this closure is dropped.
         let _permit = &permit;
         Ok::<_, Infallible>(event)
@@ -113,12 +117,17 @@ fn too_many(weight: u32) -> Problem {
 }
 
 /// The next event, and the watch if it continues.
-async fn next(watch: Option<Watch>, prefix: String) -> Option<(Event, Option<Watch>)> {
+async fn next(
+    watch: Option<Watch>,
+    prefix: String,
+    stopped: impl Future<Output = ()>,
+) -> Option<(Event, Option<Watch>)> {
     let mut watch = watch?;
-    let mut result = watch.next().await;
-    while result.as_ref().is_ok_and(|seen| seen.resource.is_hidden_from(&prefix)) {
-        result = watch.next().await;
-    }
+    let result = tokio::select! {
+        biased;
+        () = stopped => Err(ClientError::NotNow(STOPPING.to_owned())),
+        result = next_visible(&mut watch, &prefix) => result,
+    };
     Some(match result {
         Ok(seen) => {
             let data = LockEvent {
@@ -135,6 +144,15 @@ async fn next(watch: Option<Watch>, prefix: String) -> Option<(Event, Option<Wat
         Err(error @ ClientError::Compacted) => (event(&watch, Problem::from(error)).event("compacted"), Some(watch)),
         Err(error) => (event(&watch, Problem::from(error)).event("failed"), None),
     })
+}
+
+async fn next_visible(watch: &mut Watch, prefix: &str) -> Result<lock::Event, ClientError> {
+    loop {
+        let seen = watch.next().await?;
+        if !seen.resource.is_hidden_from(prefix) {
+            return Ok(seen);
+        }
+    }
 }
 
 fn event(watch: &Watch, data: impl Serialize) -> Event {

@@ -79,8 +79,13 @@ impl Proxy {
     ///
     /// # Errors
     /// [`ClientError`] if a limit is reached, or if the cluster does not reply. `wanted` may hold the lock all the
-    /// same.
-    pub async fn wait_for_turn(&self, wanted: &Acquire, time: Duration) -> Result<(), ClientError> {
+    /// same. The error of `stop` leaves the place in the line, so that the other client continues at another node.
+    pub async fn wait_for_turn(
+        &self,
+        wanted: &Acquire,
+        time: Duration,
+        stop: impl Future<Output = ClientError>,
+    ) -> Result<(), ClientError> {
         let ttl_ms = wanted.ttl_ms.clamp(PLACE_MS_MIN, limits::KEPT_PLACE_TTL_MS_MAX);
         let place = self.place(wanted.leave(), Duration::from_millis(ttl_ms))?;
         let waiting = self.wait_in_line(Acquire {
@@ -89,6 +94,10 @@ impl Proxy {
         });
         tokio::select! {
             biased;
+            error = stop => {
+                place.forget();
+                return Err(error);
+            }
             turn = waiting => drop(turn?),
             () = self.client.env().clock.sleep(time) => drop(self.client.request(Request::Command(wanted.leave())).await?),
         }
