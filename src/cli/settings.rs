@@ -117,8 +117,8 @@ pub struct Settings {
     /// The maximum size of the information about a holder: 1 to 4096 [default: 4096]
     #[arg(long, env = "KAPU_INFO_BYTES_MAX", value_name = "BYTES")]
     pub info_bytes_max: Option<usize>,
-    /// How the log is stored: ring, redb or sqlite; fixed when the data directory is created [default: the engine of
-    /// the existing directory, or ring for a new one]
+    /// How the log is stored: ring, redb, or sqlite if kapu was built with that feature; fixed when the data directory
+    /// is created [default: the engine of the existing directory, or ring for a new one]
     #[arg(long, env = "KAPU_LOG_ENGINE", value_name = "NAME")]
     #[serde(deserialize_with = "log_engine")]
     pub log_engine: Option<LogEngine>,

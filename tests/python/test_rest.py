@@ -291,6 +291,8 @@ def test_a_wrong_body_path_or_method_is_a_problem(follower):
     assert problem(follower.send("POST", "/v1/lock", data="{")) == (400, "invalid-input")
     detail = follower.post("/v1/lock", resource="a", owner="a", ttl_ms="long").json()["detail"]
     assert detail.startswith("the body is invalid: ttl_ms: ")
+    assert follower.get("/v1/lock").json()["detail"] == "the query string is invalid: missing field `resource`"
+    assert follower.get("/v1/lock?resource=c++").json()["detail"] == 'nobody holds "c  "'
     assert problem(follower.get("/v1/nothing")) == (404, "wrong-path")
     assert "as `resource`" in follower.get("/v1/lock/a").json()["detail"]
     assert problem(follower.get("/v1/unlock")) == (405, "wrong-method")

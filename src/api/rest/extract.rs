@@ -1,9 +1,8 @@
 //! Reads bodies and query strings within their limits, and reports each mistake as a [`Problem`].
 
-use std::error::Error as _;
+use std::error::Error;
 
 use axum::body::{Body, to_bytes};
-use axum::extract::rejection::JsonRejection;
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -80,12 +79,14 @@ pub fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
             "the body must be a JSON object; /openapi.json describes its fields",
         ));
     }
-    // The source of the error names the field.
-    let invalid = |error: JsonRejection| {
-        let reason = error.source().map_or_else(|| error.body_text(), ToString::to_string);
-        Problem::new(Kind::InvalidInput, format!("the body is invalid: {reason}"))
-    };
-    Ok(axum::Json::from_bytes(body).map_err(invalid)?.0)
+    let parsed = axum::Json::from_bytes(body);
+    Ok(parsed.map_err(|error| invalid("the body", &error))?.0)
+}
+
+/// The source of the error names the field.
+fn invalid(what: &str, error: &dyn Error) -> Problem {
+    let reason = error.source().unwrap_or(error);
+    Problem::new(Kind::InvalidInput, format!("{what} is invalid: {reason}"))
 }
 
 /// Reads a time also in the form `1500.0`, which is what Python sends for `1.5 * 1000`.
@@ -109,7 +110,7 @@ impl<T: DeserializeOwned, S: Sync> FromRequestParts<S> for Params<T> {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
         match axum::extract::Query::try_from_uri(&parts.uri) {
             Ok(query) => Ok(Self(query.0)),
-            Err(error) => Err(Problem::new(Kind::InvalidInput, error.body_text())),
+            Err(error) => Err(invalid("the query string", &error)),
         }
     }
 }

@@ -132,6 +132,7 @@ fn parse_timeout(text: &str) -> Result<Duration, Problem> {
 pub fn wrong_path(path: &str) -> Problem {
     let advice = match path {
         "/health" | "/healthz" => "its health checks are /livez and /readyz",
+        "/v1/try-lock" => "POST /v1/lock takes a lock, and waits only if it has wait_ms",
         _ if path.starts_with("/v3/") => {
             "it serves etcd's locks, leases and elections only with gRPC. For locks over HTTP, see /openapi.json"
         }
@@ -153,19 +154,22 @@ pub async fn wrong_method(method: http::Method) -> Problem {
     )
 }
 
-/// Executes one request. `reply` returns the body for the outcome that means success, and gives others back.
-async fn answer<T: Serialize>(
+/// Executes one request. `reply` returns the body for the outcome that means success, and an error for others.
+async fn answer<T: Serialize, E: Into<Problem>>(
     entrance: &Entrance,
     request: lock::Request,
-    reply: impl FnOnce(Outcome) -> Result<T, Outcome>,
+    reply: impl FnOnce(Outcome) -> Result<T, E>,
 ) -> Result<Response, Problem> {
     Ok(respond(entrance.request(request, entrance.timeout).await?, reply))
 }
 
-fn respond<T: Serialize>(answered: Answered, reply: impl FnOnce(Outcome) -> Result<T, Outcome>) -> Response {
+fn respond<T: Serialize, E: Into<Problem>>(
+    answered: Answered,
+    reply: impl FnOnce(Outcome) -> Result<T, E>,
+) -> Response {
     let leader = answered
         .leader
         .and_then(|leader| http::HeaderValue::try_from(leader).ok());
-    let body = reply(answered.outcome).map(Json).map_err(Problem::from);
+    let body = reply(answered.outcome).map(Json).map_err(Into::<Problem>::into);
     (AppendHeaders(leader.map(|leader| (LEADER_KEY, leader))), body).into_response()
 }

@@ -76,7 +76,12 @@ pub async fn get(Extension(entrance): Node, Params(params): Params<Get>) -> Resu
             holders,
             waiters,
         }),
-        other => Err(other),
+        // The name shows a mistake in its encoding, such as a `+` that has become a space.
+        Outcome::LockDoesNotExist => Err(Problem::new(
+            Kind::NotHeld,
+            format!("nobody holds {:?}", params.resource),
+        )),
+        other => Err(other.into()),
     };
     answer(&entrance, Request::Query(Query::Get { resource }), reply).await
 }
