@@ -110,6 +110,7 @@ mod start;
 mod ticker;
 mod view;
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -248,6 +249,7 @@ impl Node {
 
     /// Transfers the leadership of its partitions if possible, stops, and returns when everything is closed.
     pub async fn stop(self) {
+        self.handle.0.is_handing_over.store(true, Ordering::Relaxed);
         if !self.handle.0.failure.is_set() {
             let partitions = self.handle.partitions_that_need_this_node();
             if partitions > 0 {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use crate::config::NodeConfig;
 use crate::error::NotLeader;
@@ -100,10 +101,10 @@ impl NodeHandle {
         }
     }
 
-    /// Whether the node has stopped to accept requests.
+    /// Whether the node has begun to stop, or has failed.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
-        self.0.failure.is_closed()
+        self.0.is_handing_over.load(Ordering::Relaxed) || self.0.failure.is_closed()
     }
 
     /// This node's id, peer address and priority.
