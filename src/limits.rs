@@ -270,8 +270,8 @@ pub const PENDING_MESSAGES_MAX: usize = 4 * 1024;
 /// The flow control window of a client's stream: the maximum size of requests that the node has not read yet.
 ///
 /// The HTTP/2 library closes a connection with too many small unread frames: each frame costs 256 bytes minus its
-/// length, and the total may be half of the connection's window. With this window a client can never reach that limit,
-/// even if the node is overloaded.
+/// length, and the total may be half of the connection's window. With this window one stream can never reach that
+/// limit, even if the node is overloaded. Several streams that are not read can.
 pub const CLIENT_STREAM_WINDOW_BYTES: u32 = 64 * 1024;
 /// The flow control window of a client's connection.
 pub const CLIENT_CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
@@ -299,9 +299,10 @@ pub const WATCHED_PARTITIONS_MAX: usize = PIPELINE_WAITERS_MAX;
 /// A REST watch counts as at least this many requests. Otherwise the watches at one node could take all
 /// [`WATCHERS_MAX_DEFAULT`] places of a partition.
 pub const WATCH_WEIGHT_MIN: u32 = 16;
-/// The maximum number of requests in progress that the streams of Kahuna and etcd on one connection share. Each stream
-/// may have one more. At the limit, a stream is not read.
+/// The maximum number of requests in progress in one stream of Kahuna or etcd. At the limit, the stream is not read.
 pub const STREAM_REQUESTS_MAX: usize = 256;
+/// The same for all these streams of one connection, without the first request of each. Above it, a stream ends.
+pub const CONNECTION_STREAM_REQUESTS_MAX: usize = 16 * 1024;
 /// The maximum number of partitions in which one call renews or ends a lease of etcd at a time. The limit is not shared
 /// between calls, because a lease in a partition without a leader must not delay other leases.
 pub const LEASE_REQUESTS_MAX: usize = 128;

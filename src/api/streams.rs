@@ -14,6 +14,7 @@ use tonic::Status;
 
 use crate::clock::BoxFuture;
 use crate::env::Spawn;
+use crate::limits;
 
 /// The task for the requests of one stream. Dropping this cancels them.
 ///
@@ -48,10 +49,10 @@ impl StreamTask {
 }
 
 /// Replies in any order. An error ends the stream, and the end of the stream cancels its requests. But if a request
-/// cannot be read, the earlier ones get their replies first.
+/// cannot be read, or gets no permit, the earlier ones get their replies first.
 ///
-/// The stream may always have one request in progress, so that other streams cannot block it. Each further request
-/// needs one of the `shared` permits of its connection.
+/// Each stream has one permit of its own. Further requests in progress need the `shared` permits of the connection.
+/// They do not wait for one: requests for a partition without a leader would delay all others.
 pub fn answer_each<R, T: Send + 'static, F: Future<Output = Result<T, Status>> + Send + 'static>(
     task: StreamTask,
     shared: Arc<Semaphore>,
@@ -59,15 +60,9 @@ pub fn answer_each<R, T: Send + 'static, F: Future<Output = Result<T, Status>> +
     answer: impl Fn(R) -> F,
 ) -> impl Stream<Item = Result<T, Status>> {
     let own = Arc::new(Semaphore::new(1));
-    let admit = move |request| {
-        let [own, shared] = [&own, &shared].map(|permits| Arc::clone(permits).acquire_owned());
-        async {
-            tokio::select! {
-                biased;
-                permit = own => (request, permit),
-                permit = shared => (request, permit),
-            }
-        }
+    let admit = move |request: Result<R, Status>| {
+        let take = |permits: &Arc<Semaphore>| Arc::clone(permits).try_acquire_owned().ok();
+        Ok((request?, take(&own).or_else(|| take(&shared)).ok_or_else(too_many)?))
     };
     let start = move |(request, permit)| {
         let (work, (sender, reply)) = (answer(request), oneshot::channel());
@@ -81,12 +76,19 @@ pub fn answer_each<R, T: Send + 'static, F: Future<Output = Result<T, Status>> +
         }
     };
     let (broken, error) = mpsc::channel(1);
-    let readable = requests.scan(broken, |broken, request| {
+    let readable = requests.map(admit).scan(broken, |broken, request| {
         // The error is the last item, so there is room for it.
         ready(request.map_err(|error| broken.try_send(error)).ok())
     });
-    let replies = readable.then(admit).map(start).buffer_unordered(usize::MAX);
+    let replies = readable.map(start).buffer_unordered(limits::STREAM_REQUESTS_MAX);
     replies.chain(ReceiverStream::new(error).map(Err))
+}
+
+fn too_many() -> Status {
+    let limit = limits::CONNECTION_STREAM_REQUESTS_MAX;
+    Status::unavailable(format!(
+        "the streams of this connection have {limit} requests in progress; wait for their replies before you send more"
+    ))
 }
 
 #[cfg(test)]
@@ -132,21 +134,21 @@ mod tests {
 
     /// Symptom: one connection with 1,000 streams of keep-alives took 1.5 GiB, and the leases of other clients ended.
     #[tokio::test]
-    async fn the_streams_of_a_connection_share_a_limit_but_each_has_one_request() {
-        let (shared, started) = (permits(5), std::cell::Cell::new(0));
-        let answer = |()| {
-            started.set(started.get() + 1);
-            std::future::pending::<Result<(), Status>>()
+    async fn a_stream_ends_at_the_limit_of_its_connection_but_may_always_have_one_request() {
+        let shared = permits(5);
+        let open = |count| {
+            let (task, requests) = (StreamTask::start(&TokioSpawn), stream::iter((0..count).map(Ok)));
+            let replies = answer_each(task, Arc::clone(&shared), requests, async |_| Ok(()));
+            replies.map(|reply| reply.map_err(|error| error.code())).boxed()
         };
-        let open = || {
-            let (task, requests) = (StreamTask::start(&TokioSpawn), stream::repeat(Ok(())).take(20));
-            let mut replies = Box::pin(answer_each(task, Arc::clone(&shared), requests, answer));
-            assert!(replies.next().now_or_never().is_none());
-            replies
-        };
-        let streams = [open(), open(), open()];
-        assert_eq!(started.get(), 5 + 3);
-        drop(streams);
+        let mut unread = open(6);
+        assert!(unread.next().now_or_never().is_none());
+        assert_eq!(open(1).collect::<Vec<_>>().await, [Ok(())]);
+        assert_eq!(
+            open(2).collect::<Vec<_>>().await,
+            [Ok(()), Err(tonic::Code::Unavailable)]
+        );
+        assert_eq!(unread.collect::<Vec<_>>().await, [Ok(()); 6]);
         assert_eq!(shared.available_permits(), 5);
     }
 

@@ -6,7 +6,7 @@ const _: () = {
     assert!(HELD_LOCK_COST_BYTES <= WAITER_COST_BYTES);
     // After a change of leader, all waiters of a client repeat their requests at once.
     assert!(PIPELINE_WAITERS_MAX * 2 <= PENDING_REQUESTS_MAX);
-    // A stream of keep-alives leaves room for other clients.
+    // One stream of keep-alives leaves room for other clients. Many streams, with leases in many partitions, may not.
     assert!(STREAM_REQUESTS_MAX * LEASE_REQUESTS_MAX * 2 <= FORWARDED_REQUESTS_MAX);
     assert!(PARTITIONS_MAX as usize <= WATCHED_PARTITIONS_MAX);
     assert!(WATCHED_PARTITIONS_MAX / WATCH_WEIGHT_MIN as usize * 4 <= WATCHERS_MAX_DEFAULT);

@@ -82,7 +82,7 @@ impl ConnectionState {
 
     /// The permits for requests that its streams of Kahuna and etcd share.
     pub fn stream_permits(&self) -> Arc<Semaphore> {
-        let create = || Semaphore::new(limits::STREAM_REQUESTS_MAX).into();
+        let create = || Semaphore::new(limits::CONNECTION_STREAM_REQUESTS_MAX).into();
         Arc::clone(self.0.stream_permits.get_or_init(create))
     }
 
