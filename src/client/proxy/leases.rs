@@ -16,8 +16,8 @@
 //! the new session gets its time. Only then is the link ready, and only a session with a ready link takes locks.
 //!
 //! A session whose link is not ready may have missed a keep-alive, if the node that opened it has failed. It has had
-//! no locks, so the next keep-alive renews it, or creates it again. If a limit refuses that, the keep-alive fails,
-//! because the link may still become ready. It renews the other sessions all the same.
+//! no locks, so the next keep-alive renews it, or creates it again. If a limit refuses that, the keep-alive still renews
+//! the sessions with ready links. Then it fails, because the link may become ready later.
 //!
 //! **A revocation closes all sessions.** It marks the home session, then reads the links. A call that gives time to an
 //! unready session does that after the link exists, and then reads the mark. So at least one of the two closes that
@@ -183,14 +183,15 @@ impl Proxy {
         if !self.renew(id, home, ttl_ms).await? {
             return Ok(None);
         }
-        let (mut links, mut result) = (self.links(id, home).await?, Ok(Some(ttl_ms)));
+        let mut links = self.links(id, home).await?;
+        let mut refusal = None;
         if let Some(Links { unready, .. }) = links.take_if(|links| !links.unready.is_empty()) {
             let renewed = unready.iter().map(|other| self.renew_unready(id, home, *other, ttl_ms));
             match try_join_limited(renewed).await {
                 Ok(renewed) if renewed.contains(&false) => return self.close_all(id, home).await.map(|()| None),
                 Ok(_) => {}
                 // The limit may last longer than the lease, whose locks must not end while its client tries again.
-                Err(full @ ClientError::Full(_)) => result = Err(full),
+                Err(full @ ClientError::Full(_)) => refusal = Some(full),
                 Err(error) => return Err(error),
             }
             // One of them may have become ready meanwhile, with a session that has ended since.
@@ -203,7 +204,7 @@ impl Proxy {
         if renewed.contains(&false) {
             return self.close_all(id, home).await.map(|()| None);
         }
-        result
+        refusal.map_or(Ok(Some(ttl_ms)), Err)
     }
 
     /// Ends a lease with all its locks. Returns false if it does not exist.
@@ -455,7 +456,7 @@ fn granted(outcome: &Outcome) -> Result<Option<(FencingToken, u64)>, ClientError
         } => Ok(Some((*fencing_token, *expires_in_ms))),
         Outcome::Busy(_) | Outcome::LockDoesNotExist => Ok(None),
         Outcome::Paused { ends_in_ms } => Err(ClientError::NotNow(format!(
-            "the cluster was recovered, and grants nothing for {ends_in_ms} ms"
+            "the cluster was recovered or restored, and grants nothing for {ends_in_ms} ms"
         ))),
         outcome => Err(ClientError::unexpected(outcome)),
     }

@@ -24,7 +24,7 @@ impl Proxy {
         let Some(LeaseStatus { home, .. }) = self.lease(id).await? else {
             return Ok(false);
         };
-        // A partition that refuses the session now gets no link, which would fail the keep-alives.
+        // The session is created before its link. A link to a full partition would make each keep-alive fail.
         self.create(id, home, partition, UNLINKED_TTL_MS).await?;
         // The other steps must not end with their caller. They could leave a session that no revocation finds, or a
         // link whose session the next keep-alive must create. So they run in a task, which counts as a waiter. Both
