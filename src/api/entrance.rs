@@ -302,15 +302,6 @@ impl Entrance {
         ClientError::Unknown { last }
     }
 
-    /// Ends a call that waits with an error when the node stops.
-    pub async fn until_stopped<T>(&self, call: impl Future<Output = Result<T, ClientError>>) -> Result<T, ClientError> {
-        tokio::select! {
-            biased;
-            result = call => result,
-            error = self.stop_error() => Err(error),
-        }
-    }
-
     /// Ends a gRPC stream with an error when the node stops.
     pub fn replies<T: Send + 'static>(
         &self,

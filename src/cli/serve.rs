@@ -163,8 +163,7 @@ async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> 
         () = SystemClock.sleep(STOP_MAX) => note(format_args!(
             "the stop took longer than {STOP_MAX:?}; exiting now. No acknowledged request is lost. Check whether the disk hangs (`dmesg`)"
         )),
-        // The node is first: the calls that the port then ends must keep their places in line.
-        () = async { tokio::join!(biased; node.stop(), clients.stop()); } => tracing::info!("this node has stopped"),
+        () = async { tokio::join!(node.stop(), clients.stop()); } => tracing::info!("this node has stopped"),
     }
     result
 }

@@ -51,8 +51,8 @@ pub(super) struct Inner {
     pub partitions: Vec<PartitionView>,
     pub feed: Feed,
     pub failure: FailureCell,
-    /// Set at the start of a clean stop. The node accepts requests until it has handed over its partitions.
-    pub is_handing_over: AtomicBool,
+    /// After this, the node still accepts requests until it has handed over its partitions.
+    pub has_begun_to_stop: AtomicBool,
     pub backups: Backups,
     /// Held from the check of a removal or a drain until it is in the map, so that two cannot count on each other.
     pub emptying: tokio::sync::Mutex<()>,

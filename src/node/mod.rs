@@ -247,9 +247,16 @@ impl Node {
         async move { failure.wait().await }
     }
 
-    /// Transfers the leadership of its partitions if possible, stops, and returns when everything is closed.
-    pub async fn stop(self) {
-        self.handle.0.is_handing_over.store(true, Ordering::Relaxed);
+    /// Transfers the leadership of its partitions if possible, stops, and completes when everything is closed.
+    ///
+    /// From this call on, a waiter whose call ends keeps its place in line. So call this before you stop the port for
+    /// clients.
+    pub fn stop(self) -> impl Future<Output = ()> {
+        self.handle.0.has_begun_to_stop.store(true, Ordering::Relaxed);
+        self.hand_over_and_close()
+    }
+
+    async fn hand_over_and_close(self) {
         if !self.handle.0.failure.is_set() {
             let partitions = self.handle.partitions_that_need_this_node();
             if partitions > 0 {

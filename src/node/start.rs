@@ -103,7 +103,7 @@ impl NodeBuilder {
             emptying: tokio::sync::Mutex::default(),
             directory: Arc::clone(&exchange.directory),
             state_writes,
-            is_handing_over: false.into(),
+            has_begun_to_stop: false.into(),
             config,
             clock: Arc::clone(&env.clock),
             mailboxes,

@@ -104,7 +104,7 @@ impl NodeHandle {
     /// Whether the node has begun to stop, or has failed.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
-        self.0.is_handing_over.load(Ordering::Relaxed) || self.0.failure.is_closed()
+        self.0.has_begun_to_stop.load(Ordering::Relaxed) || self.0.failure.is_closed()
     }
 
     /// This node's id, peer address and priority.

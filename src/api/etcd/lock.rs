@@ -24,10 +24,12 @@ impl Etcd {
             0 => proxy.grant(TTL_MS_DEFAULT).await.map_err(status_of)?,
             id => LeaseId(id.cast_unsigned()),
         };
-        let token = self
-            .entrance
-            .until_stopped(proxy.lock(lease, resource.clone(), info))
-            .await;
+        // A stop drops the call, which gives up its place. A retry could not use it: each call has its own acquisition.
+        let token = tokio::select! {
+            biased;
+            token = proxy.lock(lease, resource.clone(), info) => token,
+            error = self.entrance.stop_error() => Err(error),
+        };
         let token = token.map_err(status_of)?.ok_or_else(lease_not_found)?;
         Ok(Key { resource, lease, token })
     }

@@ -79,7 +79,7 @@ impl Proxy {
     ///
     /// # Errors
     /// [`ClientError`] if a limit is reached, or if the cluster does not reply. `wanted` may hold the lock all the
-    /// same. The error of `stop` leaves the place in the line, so that the other client continues at another node.
+    /// same. If `stop` completes, this returns its error and keeps the place, for a call at another node.
     pub async fn wait_for_turn(
         &self,
         wanted: &Acquire,
