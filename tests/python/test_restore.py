@@ -43,7 +43,7 @@ def test_during_the_pause_an_extension_needs_its_token(tmp_path):
         assert "give --token" in kapu(*extend, code=1)
         assert "extended" in kapu(*extend, f"--token={token}")
         reply = node.send_once("POST", "/v1/extend", json={"resource": "a", "owner": "x", "ttl_ms": LONG_MS})
-        assert reply.status_code == 503 and "needs fencing_token" in reply.text
+        assert reply.status_code == 503 and "with fencing_token" in reply.text
         reply = node.post("/v1/locks/try-extend", resource="a", owner="eA==", expiresMs=LONG_MS, durability=1)
         assert reply.json()["type"] == 103  # InvalidOwner
 
@@ -101,7 +101,7 @@ def test_a_rival_is_found_at_the_ip_address_that_its_name_had_before(tmp_path):
             warning = f"runs at {rival.address}, the former address of {moved}"
             poll(lambda: warning in kapu("status", "--check", "--endpoints", node.address, code=1))
             rival.kill()
-            node.logs(f"the second cluster at {moved} does not reply any more")
+            node.logs(f"no second cluster is found at {moved} any more")
 
 
 def test_a_restored_node_ends_beside_a_node_with_other_certificates(tmp_path):

@@ -187,7 +187,7 @@ impl From<Outcome> for Problem {
             Outcome::Paused { ends_in_ms } => Self::new(
                 Kind::Unavailable,
                 format!(
-                    "the cluster was recovered or restored, and grants no locks for {ends_in_ms} ms; until then, extend needs fencing_token"
+                    "the cluster was recovered or restored, and grants no locks for {ends_in_ms} ms; holders can extend theirs with fencing_token or acquisition"
                 ),
             ),
             Outcome::LockDoesNotExist => Self::new(

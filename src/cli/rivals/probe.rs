@@ -172,7 +172,7 @@ pub async fn resolve_in_time(clock: &dyn Clock, address: &str) -> Option<SocketA
     }
 }
 
-/// With the address at which it listens for peers, a node often recognizes itself without DNS.
+/// The addresses of this node. They include `peer_listen`, which usually needs no DNS lookup.
 pub fn own_addresses(config: &NodeConfig) -> BTreeSet<String> {
     let peer = config
         .peer_listen

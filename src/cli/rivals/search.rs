@@ -78,7 +78,7 @@ impl Search {
         };
         let target = self.targets.entry(probe.address.clone()).or_default();
         if target.finding.as_ref().is_some_and(Finding::has_rival) && !finding.has_rival() {
-            tracing::info!("the second cluster at {} does not reply any more", probe.address);
+            tracing::info!("no second cluster is found at {} any more", probe.address);
         }
         match finding {
             Finding::ThisNode => drop(self.own.insert(probe.address)),
