@@ -24,7 +24,7 @@ impl Etcd {
             0 => proxy.grant(TTL_MS_DEFAULT).await.map_err(status_of)?,
             id => LeaseId(id.cast_unsigned()),
         };
-        // A stop drops the call, which gives up its place. A retry could not use it: each call has its own acquisition.
+        // A stop gives up the place. Otherwise the lease could get the lock, and keep it, although the call has failed.
         let token = tokio::select! {
             biased;
             token = proxy.lock(lease, resource.clone(), info) => token,
