@@ -97,21 +97,22 @@ mod tests {
 
     use super::*;
     use crate::env::TokioSpawn;
+    use crate::server::ConnectionState;
 
-    fn permits(count: usize) -> Arc<Semaphore> {
-        Arc::new(Semaphore::new(count))
+    /// The replies of the only stream of a connection.
+    fn answer_alone<R, T: Send + 'static, F: Future<Output = Result<T, Status>> + Send + 'static>(
+        requests: impl Stream<Item = Result<R, Status>>,
+        answer: impl Fn(R) -> F,
+    ) -> impl Stream<Item = Result<T, Status>> {
+        let shared = ConnectionState::default().stream_permits();
+        answer_each(StreamTask::start(&TokioSpawn), shared, requests, answer)
     }
 
     /// Two requests, each of which ends when the test sends its reply.
     fn two_requests() -> ([oneshot::Sender<u8>; 2], impl Stream<Item = Result<u8, Status>>) {
         let ((first, one), (second, two)) = (oneshot::channel(), oneshot::channel());
         let answer = |reply: oneshot::Receiver<u8>| reply.map(|reply| Ok(reply.unwrap()));
-        let replies = answer_each(
-            StreamTask::start(&TokioSpawn),
-            permits(100),
-            stream::iter([Ok(one), Ok(two)]),
-            answer,
-        );
+        let replies = answer_alone(stream::iter([Ok(one), Ok(two)]), answer);
         ([first, second], replies)
     }
 
@@ -121,12 +122,7 @@ mod tests {
         let ((mut running, is_running), (go, may_end)) = (oneshot::channel::<()>(), oneshot::channel::<()>());
         let answer = async |(_is_running, may_end): (_, oneshot::Receiver<()>)| Ok(may_end.await);
         let requests = stream::iter([Ok((is_running, may_end))]);
-        let mut replies = Box::pin(answer_each(
-            StreamTask::start(&TokioSpawn),
-            permits(100),
-            requests,
-            answer,
-        ));
+        let mut replies = Box::pin(answer_alone(requests, answer));
         assert!(replies.next().now_or_never().is_none());
         go.send(()).unwrap();
         running.closed().await;
@@ -135,7 +131,7 @@ mod tests {
     /// Symptom: one connection with 1,000 streams of keep-alives took 1.5 GiB, and the leases of other clients ended.
     #[tokio::test]
     async fn a_stream_ends_at_the_limit_of_its_connection_but_may_always_have_one_request() {
-        let shared = permits(5);
+        let shared = Arc::new(Semaphore::new(5));
         let open = |count| {
             let (task, requests) = (StreamTask::start(&TokioSpawn), stream::iter((0..count).map(Ok)));
             let replies = answer_each(task, Arc::clone(&shared), requests, async |_| Ok(()));
@@ -158,7 +154,7 @@ mod tests {
         let (started, mut order) = mpsc::unbounded_channel();
         let requests = stream::iter((0..1_000).map(move |number| Ok((number, started.clone()))));
         let answer = async |(number, started): (u32, mpsc::UnboundedSender<u32>)| Ok(started.send(number));
-        let replies = answer_each(StreamTask::start(&TokioSpawn), permits(100), requests, answer);
+        let replies = answer_alone(requests, answer);
         TokioSpawn.spawn("stream", Box::pin(replies.for_each(async |_| ())));
         for number in 0..1_000 {
             assert_eq!(order.recv().await, Some(number));
@@ -178,9 +174,7 @@ mod tests {
     #[tokio::test]
     async fn a_request_that_cannot_be_read_ends_the_stream_after_the_earlier_replies() {
         let requests = stream::iter([Ok(1), Err(Status::out_of_range("too large")), Ok(3)]);
-        let replies = answer_each(StreamTask::start(&TokioSpawn), permits(100), requests, async |number| {
-            Ok(number)
-        });
+        let replies = answer_alone(requests, async |number| Ok(number));
         let replies: Vec<_> = replies.map(|reply| reply.map_err(|error| error.code())).collect().await;
         assert_eq!(replies, [Ok(1), Err(tonic::Code::OutOfRange)]);
     }
