@@ -16,8 +16,8 @@
 //! the new session gets its time. Only then is the link ready, and only a session with a ready link takes locks.
 //!
 //! A session whose link is not ready may have missed a keep-alive, if the node that opened it has failed. It has had
-//! no locks, so the next keep-alive renews it, or creates it again. If a limit refuses that, the keep-alive still renews
-//! the sessions with ready links. Then it fails, because the link may become ready later.
+//! no locks, so the next keep-alive renews it, or creates it again. If a limit refuses that, the keep-alive still
+//! renews the sessions with ready links. Then it fails, because the link may become ready later.
 //!
 //! **A revocation closes all sessions.** It marks the home session, then reads the links. A call that gives time to an
 //! unready session does that after the link exists, and then reads the mark. So at least one of the two closes that
