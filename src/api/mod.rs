@@ -46,7 +46,7 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 
 use crate::client::{Caller, GrpcCaller};
-use crate::clock::{BoxFuture, SystemClock};
+use crate::clock::{BoxFuture, Clock as _, SystemClock};
 use crate::env::{NetworkError, Spawn};
 use crate::limits;
 use crate::network::GrpcNetwork;
@@ -63,6 +63,9 @@ use services::route;
 
 /// A client is disconnected if it does not reply to a keep-alive ping: sent after this time, with the same timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
+
+/// How long a node that stops waits until its waiters of etcd have left their lines.
+const LEAVE_LINES_MAX: Duration = Duration::from_secs(1);
 
 /// The settings of the port for clients.
 #[derive(Clone)]
@@ -97,7 +100,8 @@ impl Listener {
 
     /// Serves clients, and the requests that other nodes forward through `network`, until `stop` completes. After that,
     /// no more requests are read, those in progress are answered, and the connections are closed, all within two
-    /// seconds. This port has the same [`Security`] as `network`.
+    /// seconds. Waiters of etcd then get one more second to leave their lines. This port has the same [`Security`] as
+    /// `network`.
     pub async fn serve(self, node: LockHandle, network: GrpcNetwork, options: Options, stop: BoxFuture<'static, ()>) {
         let (clock, spawn) = (Arc::new(SystemClock), Arc::clone(&options.spawn));
         let security = &network.security;
@@ -107,14 +111,25 @@ impl Listener {
             security.credentials.clone(),
         ));
         let forwarder = Forwarder::new(node.clone(), peers.clone(), clock, spawn);
+        let mut places = None;
         let routes = |stopped| {
             let routes = routes(&options);
             let port = Port::for_clients(Arc::new(forwarder), security.clone(), options, stopped);
+            places = Some(Arc::clone(&port.places));
             peers.on_forced_release(Arc::<Pipelines>::downgrade(&port.pipelines));
             network.serve_forwarded(Arc::new(port.for_peers(Arc::new(node)).guard(forwarded_routes())));
             port.guard(routes)
         };
         self.serve_routes(security, routes, stop).await;
+        if let Some(places) = places {
+            // A place keeps its permit until it is given up.
+            let all = u32::try_from(limits::PLACES_KEPT_MAX).expect("the limit is small");
+            tokio::select! {
+                biased;
+                _ = places.acquire_many(all) => {}
+                () = SystemClock.sleep(LEAVE_LINES_MAX) => {}
+            }
+        }
     }
 
     async fn serve_routes(
