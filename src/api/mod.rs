@@ -64,8 +64,9 @@ use services::route;
 /// A client is disconnected if it does not reply to a keep-alive ping: sent after this time, with the same timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
-/// How long a node that stops waits until its waiters of etcd have left their lines.
-const LEAVE_LINES_MAX: Duration = Duration::from_secs(1);
+/// How long a node that stops waits until its waiters of etcd have left their lines. They may need the new leaders,
+/// so this is as long as the longest hand-over.
+const LEAVE_LINES_MAX: Duration = Duration::from_secs(3);
 
 /// The settings of the port for clients.
 #[derive(Clone)]
@@ -100,7 +101,7 @@ impl Listener {
 
     /// Serves clients, and the requests that other nodes forward through `network`, until `stop` completes. After that,
     /// no more requests are read, those in progress are answered, and the connections are closed, all within two
-    /// seconds. Waiters of etcd then get one more second to leave their lines. This port has the same [`Security`] as
+    /// seconds. Waiters of etcd then get up to three more to leave their lines. This port has the same [`Security`] as
     /// `network`.
     pub async fn serve(self, node: LockHandle, network: GrpcNetwork, options: Options, stop: BoxFuture<'static, ()>) {
         let (clock, spawn) = (Arc::new(SystemClock), Arc::clone(&options.spawn));

@@ -5,18 +5,18 @@ from etcd import lease_pb2, lease_pb2_grpc, lock_pb2, lock_pb2_grpc
 from nodes import LONG_MS, TIMEOUT, poll
 
 
-def test_a_node_that_stops_takes_its_waiters_out_of_their_lines(cluster, follower, name):
+def test_a_leader_that_stops_takes_its_waiters_out_of_their_lines(cluster, follower, name):
     """Symptom: the process ended first. The lease then got locks whose calls had failed, and kept them."""
-    other, names = cluster.nodes[1], [f"{name}/{number}" for number in range(24)]
+    leader, names = cluster.leader(0), [f"{name}/{number}" for number in range(24)]
     for resource in names:
-        other.post("/v1/lock", resource=resource, owner="a", ttl_ms=LONG_MS)
-    with follower.channel() as channel:
+        follower.post("/v1/lock", resource=resource, owner="a", ttl_ms=LONG_MS)
+    with leader.channel() as channel:
         lease = lease_pb2_grpc.LeaseStub(channel).LeaseGrant(lease_pb2.LeaseGrantRequest(TTL=600), timeout=TIMEOUT).ID
         lock = lock_pb2_grpc.LockStub(channel).Lock
         calls = [lock.future(lock_pb2.LockRequest(name=resource.encode(), lease=lease)) for resource in names]
-        poll(lambda: len(other.waiters(name)) == len(names))
-        follower.process.terminate()
+        poll(lambda: len(follower.waiters(name)) == len(names))
+        leader.process.terminate()
         assert all("is stopping" in call.exception(TIMEOUT).details() for call in calls)
-    assert follower.process.wait(TIMEOUT) == 0
-    follower.kill()
-    poll(lambda: not other.waiters(name))
+    assert leader.process.wait(TIMEOUT) == 0
+    leader.kill()
+    poll(lambda: not follower.waiters(name))
