@@ -303,9 +303,10 @@ pub const WATCH_WEIGHT_MIN: u32 = 16;
 pub const STREAM_REQUESTS_MAX: usize = 256;
 /// The same for all these streams of one connection, without the first request of each. Above it, a stream ends.
 pub const CONNECTION_STREAM_REQUESTS_MAX: usize = 16 * 1024;
-/// The maximum number of partitions in which one call renews or ends a lease of etcd at a time. The limit is not shared
-/// between calls, because a lease in a partition without a leader must not delay other leases.
+/// The maximum number of partitions in which one call renews or ends a lease of etcd at a time.
 pub const LEASE_REQUESTS_MAX: usize = 128;
+/// The same for all calls of one connection, without one partition for each. Above it, a call takes them one by one.
+pub const CONNECTION_LEASE_REQUESTS_MAX: usize = 4 * 1024;
 /// The maximum size of the body of a REST request, in bytes. JSON needs up to six bytes for each byte of a text.
 pub const BODY_BYTES_MAX: usize = 6 * REQUEST_BYTES_MAX;
 /// The maximum time in which the body of a REST request must arrive.

@@ -90,8 +90,9 @@ pub fn not_served(path: &str) -> Option<Status> {
 impl Etcd {
     fn of<T>(request: &Request<T>) -> Self {
         let entrance = Entrance::of(request);
+        let permits = ConnectionState::of(request.extensions()).lease_permits();
         Self {
-            proxy: entrance.proxy(),
+            proxy: entrance.proxy().with_lease_permits(permits),
             entrance,
         }
     }

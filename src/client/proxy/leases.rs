@@ -33,7 +33,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::Semaphore;
 
 use super::Proxy;
 use crate::client::{ClientError, List};
@@ -186,8 +188,8 @@ impl Proxy {
         let mut links = self.links(id, home).await?;
         let mut refusal = None;
         if let Some(Links { unready, .. }) = links.take_if(|links| !links.unready.is_empty()) {
-            let renewed = unready.iter().map(|other| self.renew_unready(id, home, *other, ttl_ms));
-            match try_join_limited(renewed).await {
+            let renew = |other| self.renew_unready(id, home, other, ttl_ms);
+            match send_each(&self.lease_permits, unready, renew).await {
                 Ok(renewed) if renewed.contains(&false) => return self.close_all(id, home).await.map(|()| None),
                 Ok(_) => {}
                 // The limit may last longer than the lease, whose locks must not end while its client tries again.
@@ -200,7 +202,7 @@ impl Proxy {
         let Some(Links { ready, .. }) = links else {
             return Ok(None);
         };
-        let renewed = try_join_limited(ready.iter().map(|other| self.renew(id, *other, ttl_ms))).await?;
+        let renewed = send_each(&self.lease_permits, ready, |other| self.renew(id, other, ttl_ms)).await?;
         if renewed.contains(&false) {
             return self.close_all(id, home).await.map(|()| None);
         }
@@ -370,7 +372,7 @@ impl Proxy {
         let Links { ready, unready } = self.links(id, home).await?.unwrap_or_default();
         let mut others = unready;
         others.extend(ready.iter().map(|session| session.partition));
-        try_join_limited(others.iter().map(|other| self.close_other(id, home, *other))).await?;
+        send_each(&self.lease_permits, others, |other| self.close_other(id, home, other)).await?;
         self.close(id, home.partition, HoldId::Token(home.token)).await
     }
 
@@ -433,13 +435,28 @@ impl Proxy {
     }
 }
 
-/// Sends the requests of one lease to its partitions, a limited number at a time. The results are in any order.
-fn try_join_limited<T, F: Future<Output = Result<T, ClientError>>>(
-    requests: impl Iterator<Item = F>,
-) -> impl Future<Output = Result<Vec<T>, ClientError>> {
-    // With the closure of the iterator inside, the compiler cannot prove that the future is `Send`.
-    let requests = stream::iter(Vec::from_iter(requests));
-    requests.buffer_unordered(limits::LEASE_REQUESTS_MAX).try_collect()
+/// Sends the requests of one lease to its partitions. The results are in any order.
+///
+/// One request at a time needs no permit. Nothing waits for a permit, because requests to a partition without a leader
+/// may have them all.
+async fn send_each<I, T, F: Future<Output = Result<T, ClientError>>>(
+    permits: &Semaphore,
+    items: Vec<I>,
+    request: impl Fn(I) -> F,
+) -> Result<Vec<T>, ClientError> {
+    let (mut items, mut running) = (items.into_iter(), FuturesUnordered::new());
+    let (mut taken, mut results) = (Vec::new(), Vec::new());
+    loop {
+        let wanted = (running.len() + items.len()).min(limits::LEASE_REQUESTS_MAX);
+        let permits_wanted = wanted.saturating_sub(1);
+        taken.truncate(permits_wanted);
+        taken.extend((taken.len()..permits_wanted).map_while(|_| permits.try_acquire().ok()));
+        running.extend(items.by_ref().take(1 + taken.len() - running.len()).map(&request));
+        match running.next().await {
+            Some(result) => results.push(result?),
+            None => return Ok(results),
+        }
+    }
 }
 
 fn valid_ttl(ms: u64) -> u64 {

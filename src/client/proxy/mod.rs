@@ -13,6 +13,7 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 use super::Client;
+use crate::limits;
 use crate::types::Identity;
 pub use leases::{LeaseId, LeaseStatus};
 pub use observe::{Holders, Observed};
@@ -26,18 +27,27 @@ pub struct Proxy {
     identity: Identity,
     /// One permit for each place in a line.
     places: Arc<Semaphore>,
+    /// See [`limits::CONNECTION_LEASE_REQUESTS_MAX`].
+    lease_permits: Arc<Semaphore>,
 }
 
 impl Proxy {
     /// A proxy for `identity`, in a cluster with this number of partitions. All proxies of a node share `places`.
     #[must_use]
-    pub const fn new(client: Client, partitions: u32, identity: Identity, places: Arc<Semaphore>) -> Self {
+    pub fn new(client: Client, partitions: u32, identity: Identity, places: Arc<Semaphore>) -> Self {
         Self {
             client,
             partitions,
             identity,
             places,
+            lease_permits: Semaphore::new(limits::CONNECTION_LEASE_REQUESTS_MAX).into(),
         }
+    }
+
+    /// Shares the permits for the requests of leases with the other proxies of a connection.
+    #[must_use]
+    pub fn with_lease_permits(self, lease_permits: Arc<Semaphore>) -> Self {
+        Self { lease_permits, ..self }
     }
 
     /// The client that sends its requests.

@@ -6,18 +6,39 @@ use futures_util::FutureExt as _;
 
 use super::*;
 
-/// Symptom: one stream of keep-alives for leases in 1,000 partitions made the node refuse the requests of all clients.
+/// Symptom: keep-alives for leases in many partitions, on one connection, took 1 GiB and ended other clients' leases.
 #[test]
-fn each_call_has_a_limited_number_of_requests_in_progress() {
-    let started = Cell::new(0);
-    let unanswered = async |_| {
+fn calls_share_their_permits_and_never_wait_for_one() {
+    let (permits, started) = (Semaphore::new(limits::LEASE_REQUESTS_MAX + 9), Cell::new(0));
+    let unanswered = |_| {
         started.set(started.get() + 1);
-        std::future::pending::<Result<(), ClientError>>().await
+        std::future::pending::<Result<(), ClientError>>()
     };
-    let mut calls = [(); 2].map(|()| Box::pin(try_join_limited((0..1_000).map(&unanswered))));
-    assert!(calls.iter_mut().all(|call| call.now_or_never().is_none()));
-    assert_eq!(started.get(), 2 * limits::LEASE_REQUESTS_MAX);
+    let mut calls = [limits::LEASE_REQUESTS_MAX, 11, 1].map(|expected| {
+        let mut call = Box::pin(send_each(&permits, vec![(); 1_000], &unanswered));
+        assert!(call.as_mut().now_or_never().is_none());
+        assert_eq!(started.take(), expected);
+        Some(call)
+    });
+    let answered = || send_each(&permits, vec![(); 1_000], async |()| Ok(())).now_or_never();
+    assert_eq!(answered().unwrap().unwrap().len(), 1_000);
 
-    let answered = try_join_limited((0..1_000).map(async |number| Ok(number)));
-    assert_eq!(answered.now_or_never().unwrap().unwrap().len(), 1_000);
+    calls[1] = None;
+    assert_eq!(answered().unwrap().unwrap().len(), 1_000);
+    assert_eq!(permits.available_permits(), 10);
+}
+
+#[test]
+fn a_partition_without_a_leader_keeps_no_permit_and_delays_no_other_partition() {
+    let (permits, answered) = (Semaphore::new(2), Cell::new(0));
+    let request = async |partition| {
+        if partition == 0 {
+            std::future::pending::<()>().await;
+        }
+        answered.set(answered.get() + 1);
+        Ok(())
+    };
+    let mut call = Box::pin(send_each(&permits, (0..10).collect(), request));
+    assert!(call.as_mut().now_or_never().is_none());
+    assert_eq!((answered.get(), permits.available_permits()), (9, 2));
 }
