@@ -40,7 +40,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::response::{IntoResponse, Response};
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tonic::Status;
 use tonic::service::Routes;
 use tonic::transport::Server;
@@ -63,10 +63,6 @@ use services::route;
 
 /// A client is disconnected if it does not reply to a keep-alive ping: sent after this time, with the same timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
-
-/// How long a node that stops waits until its waiters of etcd have left their lines. They may need the new leaders,
-/// so this is as long as the longest hand-over.
-const LEAVE_LINES_MAX: Duration = Duration::from_secs(3);
 
 /// The settings of the port for clients.
 #[derive(Clone)]
@@ -112,24 +108,21 @@ impl Listener {
             security.credentials.clone(),
         ));
         let forwarder = Forwarder::new(node.clone(), peers.clone(), clock, spawn);
-        let mut places = None;
+        let places = Arc::new(Semaphore::new(limits::PLACES_KEPT_MAX));
         let routes = |stopped| {
             let routes = routes(&options);
-            let port = Port::for_clients(Arc::new(forwarder), security.clone(), options, stopped);
-            places = Some(Arc::clone(&port.places));
+            let port = Port::for_clients(Arc::new(forwarder), security.clone(), options, &places, stopped);
             peers.on_forced_release(Arc::<Pipelines>::downgrade(&port.pipelines));
             network.serve_forwarded(Arc::new(port.for_peers(Arc::new(node)).guard(forwarded_routes())));
             port.guard(routes)
         };
         self.serve_routes(security, routes, stop).await;
-        if let Some(places) = places {
-            // A place keeps its permit until it is given up.
-            let all = u32::try_from(limits::PLACES_KEPT_MAX).expect("the limit is small");
-            tokio::select! {
-                biased;
-                _ = places.acquire_many(all) => {}
-                () = SystemClock.sleep(LEAVE_LINES_MAX) => {}
-            }
+        // A place keeps its permit until it is given up. That may need the next leader of its partition.
+        let all = u32::try_from(limits::PLACES_KEPT_MAX).expect("the limit is small");
+        tokio::select! {
+            biased;
+            _ = places.acquire_many(all) => {}
+            () = SystemClock.sleep(limits::HAND_OVER_TIMEOUT_MAX) => {}
         }
     }
 

@@ -56,6 +56,7 @@ impl Port {
         backend: Arc<dyn Backend>,
         security: Security,
         options: Options,
+        places: &Arc<Semaphore>,
         running: watch::Receiver<()>,
     ) -> Self {
         let status = backend.status();
@@ -70,7 +71,7 @@ impl Port {
             options,
             running,
             proxies: AtomicU64::default(),
-            places: Arc::new(Semaphore::new(limits::PLACES_KEPT_MAX)),
+            places: Arc::clone(places),
             watched: Arc::new(Semaphore::new(limits::WATCHED_PARTITIONS_MAX)),
             list_permits: Arc::new(Semaphore::new(limits::LIST_REQUESTS_MAX)),
             refusals: RareWarning::default(),
@@ -90,6 +91,7 @@ impl Port {
                     exporter: None,
                     ..self.options.clone()
                 },
+                &self.places,
                 self.running.clone(),
             )
         }

@@ -249,8 +249,8 @@ impl Node {
 
     /// Transfers the leadership of its partitions if possible, stops, and completes when everything is closed.
     ///
-    /// From this call on, a waiter whose call ends keeps its place in line. So call this before you stop the port for
-    /// clients.
+    /// From this call on, a waiter of kapu's own protocols keeps its place in line when its call ends. So call this
+    /// before you stop the port for clients.
     pub fn stop(self) -> impl Future<Output = ()> {
         self.handle.0.has_begun_to_stop.store(true, Ordering::Relaxed);
         self.hand_over_and_close()

@@ -351,10 +351,10 @@ def test_a_node_that_stops_keeps_the_places_of_its_waiters_and_tells_its_watcher
     call = threads.submit(follower.send_once, "POST", "/v1/lock", json=body | {"owner": "b"})
     poll(lambda: other.waiters(name))
     with watch(follower, resource=name) as events:
-        started = next(events)
+        next(events)  # The watch has started.
         follower.process.terminate()
         last = next(events)
-    assert last["event"] == "failed" and last["id"] and "is stopping" in last["detail"], (started, last)
+    assert last["event"] == "failed" and last["id"] and "is stopping" in last["detail"], last
     assert problem(call.result()) == (504, "unknown")
     assert follower.process.wait(TIMEOUT) == 0
     follower.kill()

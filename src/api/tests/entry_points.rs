@@ -111,10 +111,7 @@ async fn an_unknown_client_gets_nothing_at_any_entry_point() {
     );
     let (double, asked) = mpsc::unbounded_channel();
     let serving = async move {
-        let all = |running| {
-            Port::for_clients(Arc::new(Double::new(double)), security.clone(), options(), running)
-                .guard(routes(&options()))
-        };
+        let all = |running| all_routes(Double::new(double), security.clone(), running);
         clients
             .serve_routes(&security, all, Box::pin(std::future::pending()))
             .await;

@@ -164,6 +164,11 @@ fn options() -> Options {
     }
 }
 
+fn all_routes(backend: Double, security: Security, running: watch::Receiver<()>) -> Guarded {
+    let places = Semaphore::new(limits::PLACES_KEPT_MAX).into();
+    Port::for_clients(Arc::new(backend), security, options(), &places, running).guard(routes(&options()))
+}
+
 async fn start() -> Served {
     start_with(1).await
 }
@@ -180,9 +185,7 @@ async fn start_with(partitions: u32) -> Served {
     let has_map = Arc::clone(&backend.has_map);
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.0.local_addr().unwrap();
-    let all = move |running| {
-        Port::for_clients(Arc::new(backend), Security::default(), options(), running).guard(routes(&options()))
-    };
+    let all = move |running| all_routes(backend, Security::default(), running);
     let task = async move {
         listener
             .serve_routes(&Security::default(), all, Box::pin(stopped))
