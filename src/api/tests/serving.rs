@@ -1,5 +1,9 @@
 //! Tests of the listener: connections that are not gRPC, and the shutdown.
 
+use http_body_util::{BodyExt as _, Full};
+use tonic::body::Body;
+use tower::ServiceExt as _;
+
 use super::*;
 
 #[tokio::test]
@@ -159,5 +163,43 @@ async fn the_lists_of_all_connections_share_one_limit_of_requests() {
             unanswered.push(served.next().await);
         }
         assert!(served.asked.is_empty());
+    }
+}
+
+/// Opens a stream of Kahuna with as many requests as it may have in progress.
+async fn full_batch(channel: &Channel) -> Body {
+    // `GetLock` of the resource "a", after the prefix of gRPC.
+    let get = b"\0\0\0\0\x07\x08\x04\x32\x03\x0a\x01a";
+    let body = Body::new(Full::new(bytes::Bytes::from(get.repeat(limits::STREAM_REQUESTS_MAX))));
+    let request = http::Request::post("/Locker/BatchClientLockRequests").header("content-type", "application/grpc");
+    let response = channel.clone().oneshot(request.body(body).unwrap()).await;
+    response.unwrap().into_body()
+}
+
+#[tokio::test]
+async fn the_streams_of_each_connection_share_a_limit() {
+    let (mut served, mut streams, mut unanswered) = (start().await, Vec::new(), Vec::new());
+    let endpoint = Channel::from_shared(format!("http://{}", served.address)).unwrap();
+    let (full, other) = (endpoint.connect().await.unwrap(), endpoint.connect().await.unwrap());
+    let shared = limits::STREAM_REQUESTS_MAX - 1;
+    for _ in 0..limits::CONNECTION_STREAM_REQUESTS_MAX / shared {
+        streams.push(full_batch(&full).await);
+        for _ in 0..limits::STREAM_REQUESTS_MAX {
+            unanswered.push(served.next().await);
+        }
+    }
+    let left = limits::CONNECTION_STREAM_REQUESTS_MAX % shared;
+    for (channel, admitted, code) in [(full, 1 + left, Code::Unavailable), (other, 1 + shared, Code::Ok)] {
+        let (replies, mut asked) = (full_batch(&channel).await, Vec::new());
+        for _ in 0..admitted {
+            asked.push(served.next().await);
+        }
+        assert!(served.asked.is_empty());
+        for (_, reply) in asked {
+            reply(Ok(Outcome::LockDoesNotExist));
+        }
+        let replies = replies.collect().await.unwrap();
+        let status = Status::from_header_map(replies.trailers().unwrap()).unwrap();
+        assert_eq!(status.code(), code);
     }
 }
