@@ -34,6 +34,9 @@ pub const WAITER_TTL_MS_MAX: u64 = 30_000;
 /// second request there in any case.
 pub const KEPT_PLACE_TTL_MS_MAX: u64 = 15_000;
 
+/// The maximum lease of a lock for Terraform until the node has seen the grant, in milliseconds.
+pub const TERRAFORM_FIRST_TTL_MS_MAX: u64 = 15_000;
+
 /// The maximum time for which a lock stays closed after a loss, in milliseconds: 24 hours.
 pub const LOCK_DELAY_MS_MAX: u32 = 24 * 60 * 60 * 1000;
 

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::extract::{Params, parse, read};
 use super::problem::{Kind, Problem};
 use super::{Json, Node};
-use crate::api::Entrance;
+use crate::api::entrance::{Answered, Entrance};
 use crate::api::owner::owner_without_session;
 use crate::limits;
 use crate::lock::{Acquire, Command, HoldId, Holder, Outcome, Request};
@@ -45,12 +45,12 @@ pub async fn answer(
             let ttl_ms = check_ttl(lease.ttl_ms.unwrap_or(limits::TTL_MS_MAX))?;
             let wanted = Acquire::new(resource, owner_of(&body)?, ttl_ms, AcquisitionId::default());
             let info = Info::new(&String::from_utf8_lossy(&body))?;
-            execute(&entrance, Acquire { info, ..wanted }.into()).await?
+            lock(&entrance, Acquire { info, ..wanted }).await?
         }
         // Some versions of `terraform force-unlock` do not send the id. The lock may belong to a later run by now.
         "UNLOCK" if body.is_empty() => {
             let detail = format!(
-                "the call names no lock ID; `kapu get NAME` shows the token for `kapu force-release NAME --token TOKEN`. The name is {resource}"
+                "the call names no lock ID; use `kapu unlock NAME --owner ID`. `kapu get NAME` shows the ID. The name is {resource}"
             );
             return Err(Problem::new(Kind::InvalidInput, detail));
         }
@@ -59,17 +59,47 @@ pub async fn answer(
             execute(&entrance, Request::Command(Command::Unlock { resource, owner, hold })).await?
         }
         _ => {
-            let detail = "kapu does not store the state; use this URL only as lock_address and unlock_address";
+            let detail = "this URL accepts only LOCK and UNLOCK, so do not set lock_method or unlock_method. Do not use it as `address`: kapu does not store the state";
             return Ok(([(ALLOW, "LOCK, UNLOCK")], Problem::new(Kind::WrongMethod, detail)).into_response());
         }
     };
     match outcome {
-        Outcome::Locked { .. } | Outcome::Unlocked => Ok(StatusCode::OK.into_response()),
+        Outcome::Extended { .. } | Outcome::Unlocked => Ok(StatusCode::OK.into_response()),
         // Terraform repeats a call whose reply was lost.
         Outcome::LockDoesNotExist if method == "UNLOCK" => Ok(StatusCode::OK.into_response()),
         Outcome::Busy(holder) => Ok((StatusCode::LOCKED, Json(describe(&holder))).into_response()),
         outcome => Err(outcome.into()),
     }
+}
+
+/// Takes the lock with a short lease, and then extends it. Terraform does not unlock after a call that has failed, so
+/// a first request that takes effect later must not have the whole lease.
+async fn lock(entrance: &Entrance, wanted: Acquire) -> Result<Outcome, Problem> {
+    let first = Acquire {
+        ttl_ms: wanted.ttl_ms.min(limits::TERRAFORM_FIRST_TTL_MS_MAX),
+        ..wanted.clone()
+    };
+    let fencing_token = match execute(entrance, first.into()).await? {
+        Outcome::Locked { fencing_token, .. } => fencing_token,
+        refused => return Ok(refused),
+    };
+    let extend = Command::Extend {
+        resource: wanted.resource,
+        owner: wanted.owner,
+        ttl_ms: wanted.ttl_ms,
+        hold: HoldId::Token(fencing_token),
+        is_final: false,
+    };
+    let why = match entrance.request(Request::Command(extend), entrance.timeout).await {
+        Ok(Answered {
+            outcome: extended @ Outcome::Extended { .. },
+            ..
+        }) => return Ok(extended),
+        Ok(_) => "the hold has ended".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    let detail = format!("the lock was taken, but its whole lease is not confirmed: {why}");
+    Err(Problem::new(Kind::Unknown, detail))
 }
 
 async fn execute(entrance: &Entrance, request: Request) -> Result<Outcome, Problem> {

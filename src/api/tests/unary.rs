@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::error::Overloaded;
+use crate::lock::HoldId;
 
 #[tokio::test]
 async fn a_unary_call_is_checked_submitted_and_answered() {
@@ -165,5 +166,38 @@ async fn a_command_for_a_client_of_etcd_has_time_for_two_slow_syncs() {
     tokio::select! {
         asked = served.asked.recv() => assert!(asked.unwrap().1 > Duration::from_secs(2)),
         reply = client.lease_grant(30, None) => panic!("{reply:?}"),
+    }
+}
+
+/// Symptom: runs of Terraform failed while no majority was there, and their locks were held for 24 hours afterwards.
+#[tokio::test]
+async fn terraform_gets_its_long_lease_only_after_a_grant_that_the_node_has_seen() {
+    let mut served = start().await;
+    let extended = Outcome::Extended {
+        fencing_token: FencingToken(7),
+        expires_in_ms: limits::TTL_MS_MAX,
+        waiters: 0,
+    };
+    let refused = NotLeader::without_leader(PartitionId(0), 1).into();
+    let cases = [
+        (Ok(extended), "200"),
+        (Ok(Outcome::LockDoesNotExist), "504"),
+        (Err(refused), "504"),
+    ];
+    for (extension, status) in cases {
+        let mut connection = TcpStream::connect(served.address).await.unwrap();
+        let call = b"LOCK /v1/terraform/a HTTP/1.1\r\nhost: localhost\r\ncontent-length: 10\r\n\r\n{\"ID\":\"b\"}";
+        connection.write_all(call).await.unwrap();
+        let LockRequest::Command(Command::Lock(first)) = served.answer(Ok(locked(7))).await else {
+            panic!("the first request does not take the lock");
+        };
+        assert_eq!(first.ttl_ms, limits::TERRAFORM_FIRST_TTL_MS_MAX);
+        let LockRequest::Command(Command::Extend { ttl_ms, hold, .. }) = served.answer(extension).await else {
+            panic!("the second request does not extend the lock");
+        };
+        assert_eq!((ttl_ms, hold), (limits::TTL_MS_MAX, HoldId::Token(FencingToken(7))));
+        let mut head = [0; 12];
+        connection.read_exact(&mut head).await.unwrap();
+        assert_eq!(&head[9..], status.as_bytes());
     }
 }
