@@ -118,10 +118,12 @@ pub struct RareWarning {
 impl RareWarning {
     /// Logs a warning, or a debug line if the last warning is recent.
     pub fn warn(&self, message: std::fmt::Arguments<'_>) {
-        let (now, mut last) = (
-            SystemClock.now(),
-            self.last.lock().unwrap_or_else(PoisonError::into_inner),
-        );
+        self.warn_at(SystemClock.now(), message);
+    }
+
+    /// The same with the time of another clock.
+    pub fn warn_at(&self, now: Duration, message: std::fmt::Arguments<'_>) {
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if last.is_none_or(|last| now.saturating_sub(last) >= REPORT_INTERVAL) {
             *last = Some(now);
             tracing::warn!("{message}");

@@ -26,6 +26,7 @@ use crate::error::{AdminError, CallError, NotLeader, Overloaded, RequestError};
 use crate::limits;
 use crate::lock::{Command, Outcome, Request};
 use crate::node::NodeHandle;
+use crate::server::RareWarning;
 use crate::types::{NodeId, PartitionId, Term};
 
 /// The timeout of a request whose client has none.
@@ -56,6 +57,7 @@ struct Inner {
     in_flight: Semaphore,
     waiting: Semaphore,
     watching: Semaphore,
+    unreachable: RareWarning,
 }
 
 impl Forwarder {
@@ -70,6 +72,7 @@ impl Forwarder {
             in_flight: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
             waiting: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
             watching: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
+            unreachable: RareWarning::default(),
         }))
     }
 
@@ -199,8 +202,13 @@ impl Forwarder {
         result.map_err(|error| match error {
             CallError::Lost { .. } => LOST,
             CallError::QueueFull { .. } => RequestError::Expired,
+            CallError::Request(RequestError::Stopping) => self.no_leader(partition),
             CallError::Unreachable { .. }
-            | CallError::Request(RequestError::Stopping | RequestError::OtherCluster(_) | RequestError::Denied(_)) => {
+            | CallError::Request(RequestError::OtherCluster(_) | RequestError::Denied(_)) => {
+                // Raft uses another connection, which may still work. Then nothing else shows this fault.
+                let reason = error.reason();
+                let message = format_args!("cannot forward requests to node {leader} at {address}: {reason}");
+                self.0.unreachable.warn_at(self.now(), message);
                 self.no_leader(partition)
             }
             CallError::Request(error) => error,

@@ -1,6 +1,9 @@
 """The client of kapu_client.py against real nodes, with faults. The option -s of pytest shows the figures."""
 
+import contextlib
+import http.client
 import re
+import resource
 import threading
 import time
 
@@ -104,6 +107,25 @@ def test_a_follower_that_stops_keeps_the_places_of_its_waiters(cluster, follower
     assert follower.process.wait(TIMEOUT) == 0
     follower.kill()
     assert other.waiters(name) == ["b"]
+
+
+@pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="it needs Linux")
+def test_a_follower_logs_why_it_cannot_forward(tmp_path):
+    """Symptom: it said that the partition had no leader, while the status showed one and its log showed nothing."""
+    with Cluster(tmp_path, ["--priority", 0], [], partitions=1) as cluster:
+        follower = cluster.follower()
+        with contextlib.closing(http.client.HTTPConnection(follower.address, timeout=TIMEOUT)) as connection:
+
+            def status(path):
+                connection.request("GET", path, headers={"kapu-timeout-ms": "500"})
+                with connection.getresponse() as reply:
+                    reply.read()
+                    return reply.status
+
+            status("/livez")  # The node accepts the connection while it has descriptors.
+            resource.prlimit(follower.process.pid, resource.RLIMIT_NOFILE, (3, 3))
+            poll(lambda: status("/v1/lock?resource=a") == 503 and "cannot forward" in follower.log.read_text())
+        assert re.search("cannot forward requests to node 2 at .*Too many open files", follower.log.read_text())
 
 
 def test_a_cancelled_lock_call_at_a_follower_leaves_the_line(follower, client, name):

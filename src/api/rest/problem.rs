@@ -133,7 +133,9 @@ impl From<RequestError> for Problem {
             RequestError::Full(_) => Kind::Full,
             RequestError::OtherCluster(_) => Kind::OtherCluster,
             RequestError::NotLeader(_) => {
-                let detail = format!("{error}; if that lasts, `kapu status` shows which nodes are missing");
+                let detail = format!(
+                    "{error}; if that lasts, `kapu status` shows which nodes are missing. If none is, the log of this node shows why it cannot reach the leader"
+                );
                 return Self::new(Kind::Unavailable, detail);
             }
             _ if error.is_definite() => Kind::Unavailable,
