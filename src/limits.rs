@@ -308,8 +308,13 @@ pub const STREAM_REQUESTS_MAX: usize = 256;
 pub const CONNECTION_STREAM_REQUESTS_MAX: usize = 16 * 1024;
 /// The maximum number of partitions in which one call renews or ends a lease of etcd at a time.
 pub const LEASE_REQUESTS_MAX: usize = 128;
-/// The same for all calls of one connection, without one partition for each. Above it, a call takes them one by one.
-pub const CONNECTION_LEASE_REQUESTS_MAX: usize = 4 * 1024;
+/// The number of requests that these calls of one connection divide among themselves.
+pub const CONNECTION_LEASE_REQUESTS: usize = 4 * 1024;
+/// The number of partitions in which a call renews or ends a lease at a time, if its connection has `calls` of them.
+#[must_use]
+pub const fn lease_requests(calls: usize) -> usize {
+    min(CONNECTION_LEASE_REQUESTS.div_ceil(calls), LEASE_REQUESTS_MAX)
+}
 /// The maximum size of the body of a REST request, in bytes. JSON needs up to six bytes for each byte of a text.
 pub const BODY_BYTES_MAX: usize = 6 * REQUEST_BYTES_MAX;
 /// The maximum time in which the body of a REST request must arrive.

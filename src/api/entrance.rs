@@ -24,6 +24,7 @@ use crate::config::CLIENT_ADDRESS_DEFAULT;
 use crate::error::{AdminError, CallError, Denied, NotLeader, RequestError};
 use crate::lock::{Command, ForcedRelease, HoldId, Outcome, Request};
 use crate::security::Access;
+use crate::server::ConnectionState;
 use crate::service::{OutcomeCallback, TIMEOUT_DEFAULT};
 use crate::status::NodeStatus;
 use crate::trace;
@@ -46,6 +47,7 @@ pub type Replies<T> = BoxStream<'static, Result<T, Status>>;
 pub struct Entrance {
     port: Arc<Port>,
     principal: Arc<Principal>,
+    connection: ConnectionState,
     /// For each request of a call whose protocol has no timeout of its own.
     pub timeout: Duration,
 }
@@ -66,10 +68,11 @@ enum FollowUp {
 }
 
 impl Entrance {
-    pub fn new(port: Arc<Port>, principal: Principal) -> Self {
+    pub fn new(port: Arc<Port>, principal: Principal, connection: ConnectionState) -> Self {
         Self {
             port,
             principal: Arc::new(principal),
+            connection,
             timeout: TIMEOUT_DEFAULT,
         }
     }
@@ -102,6 +105,7 @@ impl Entrance {
             port.partitions,
             self.principal.identity(),
             Arc::clone(&port.places),
+            self.connection.lease_calls(),
         )
     }
 

@@ -176,9 +176,9 @@ impl Service<Request<Body>> for Guarded {
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         match self.port.authenticate(&request) {
             Ok(principal) => {
-                request
-                    .extensions_mut()
-                    .insert(Entrance::new(Arc::clone(&self.port), principal));
+                let connection = ConnectionState::of(request.extensions());
+                let entrance = Entrance::new(Arc::clone(&self.port), principal, connection);
+                request.extensions_mut().insert(entrance);
                 let trace = request
                     .headers()
                     .get("traceparent")

@@ -8,7 +8,7 @@ use super::*;
 
 fn proxy_of(client: Client) -> Proxy {
     let places = Semaphore::new(kapu::limits::PLACES_KEPT_MAX).into();
-    Proxy::new(client, 1, Identity::default(), places)
+    Proxy::new(client, 1, Identity::default(), places, std::sync::Arc::default())
 }
 
 struct Setup {

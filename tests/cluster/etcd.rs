@@ -315,7 +315,13 @@ async fn replies_have_the_frames_of_etcd() {
 
 fn proxy_with_places(cluster: &Cluster, own: &kapu::Client, count: usize) -> (Proxy, Arc<Semaphore>) {
     let (places, partitions) = (Arc::new(Semaphore::new(count)), cluster.partitions());
-    let proxy = Proxy::new(own.clone(), partitions, Identity::default(), Arc::clone(&places));
+    let proxy = Proxy::new(
+        own.clone(),
+        partitions,
+        Identity::default(),
+        Arc::clone(&places),
+        Arc::default(),
+    );
     (proxy, places)
 }
 

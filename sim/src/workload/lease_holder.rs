@@ -43,6 +43,7 @@ pub async fn run(common: Arc<Common>, number: u64, mut stopped: watch::Receiver<
         actor.common.setting.partitions,
         Identity::default(),
         places,
+        Arc::default(),
     );
     loop {
         tokio::select! {

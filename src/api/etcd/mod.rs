@@ -90,9 +90,8 @@ pub fn not_served(path: &str) -> Option<Status> {
 impl Etcd {
     fn of<T>(request: &Request<T>) -> Self {
         let entrance = Entrance::of(request);
-        let permits = ConnectionState::of(request.extensions()).lease_permits();
         Self {
-            proxy: entrance.proxy().with_lease_permits(permits),
+            proxy: entrance.proxy(),
             entrance,
         }
     }

@@ -9,11 +9,11 @@ mod observe;
 mod waiting;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use tokio::sync::Semaphore;
 
 use super::Client;
-use crate::limits;
 use crate::types::Identity;
 pub use leases::{LeaseId, LeaseStatus};
 pub use observe::{Holders, Observed};
@@ -27,27 +27,28 @@ pub struct Proxy {
     identity: Identity,
     /// One permit for each place in a line.
     places: Arc<Semaphore>,
-    /// See [`limits::CONNECTION_LEASE_REQUESTS_MAX`].
-    lease_permits: Arc<Semaphore>,
+    /// The number of calls that renew or end a lease in its partitions.
+    lease_calls: Arc<AtomicUsize>,
 }
 
 impl Proxy {
-    /// A proxy for `identity`, in a cluster with this number of partitions. All proxies of a node share `places`.
+    /// A proxy for `identity`, in a cluster with this number of partitions. All proxies of a node share `places`, and
+    /// those of a connection share `lease_calls`.
     #[must_use]
-    pub fn new(client: Client, partitions: u32, identity: Identity, places: Arc<Semaphore>) -> Self {
+    pub const fn new(
+        client: Client,
+        partitions: u32,
+        identity: Identity,
+        places: Arc<Semaphore>,
+        lease_calls: Arc<AtomicUsize>,
+    ) -> Self {
         Self {
             client,
             partitions,
             identity,
             places,
-            lease_permits: Semaphore::new(limits::CONNECTION_LEASE_REQUESTS_MAX).into(),
+            lease_calls,
         }
-    }
-
-    /// Shares the permits for the requests of leases with the other proxies of a connection.
-    #[must_use]
-    pub fn with_lease_permits(self, lease_permits: Arc<Semaphore>) -> Self {
-        Self { lease_permits, ..self }
     }
 
     /// The client that sends its requests.
