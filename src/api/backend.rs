@@ -30,6 +30,10 @@ pub trait Backend: Send + Sync + 'static {
     fn leader_address(&self, _partition: PartitionId) -> Option<String> {
         None
     }
+    /// Whether this node knows a leader of the partition.
+    fn has_leader(&self, _partition: PartitionId) -> bool {
+        true
+    }
     /// The recent requests per second in each partition.
     fn loads(&self) -> Vec<u64> {
         Vec::new()
@@ -105,6 +109,10 @@ impl Backend for Forwarder {
 
     fn leader_address(&self, partition: PartitionId) -> Option<String> {
         Self::leader_address(self, partition)
+    }
+
+    fn has_leader(&self, partition: PartitionId) -> bool {
+        self.own().node().leader(partition).is_some()
     }
 
     fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {

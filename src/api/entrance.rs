@@ -1,12 +1,13 @@
 //! The place where the requests of all protocols enter the node, and where permissions are checked.
 
+use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
 use super::audit;
@@ -19,7 +20,7 @@ use super::telemetry::Telemetry;
 use crate::admin::{AdminCaller, AdminReply, AdminRequest};
 use crate::client::proxy::Proxy;
 use crate::client::{CallOptions, Caller, Client, ClientEnv, ClientError};
-use crate::clock::{BoxFuture, SystemClock};
+use crate::clock::{BoxFuture, Clock as _, SystemClock};
 use crate::config::CLIENT_ADDRESS_DEFAULT;
 use crate::error::{AdminError, CallError, Denied, NotLeader, RequestError};
 use crate::lock::{Command, ForcedRelease, HoldId, Outcome, Request};
@@ -38,6 +39,9 @@ pub const LEADER_KEY: &str = "kapu-leader-address";
 
 pub const STOPPING: &str = "this node is stopping; repeat the call at another node";
 
+/// How often a request of a stream checks whether its partition still has a leader.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
 /// The replies of a gRPC stream.
 pub type Replies<T> = BoxStream<'static, Result<T, Status>>;
 
@@ -50,6 +54,8 @@ pub struct Entrance {
     connection: ConnectionState,
     /// For each request of a call whose protocol has no timeout of its own.
     pub timeout: Duration,
+    /// For a stream: one permit for each of its requests that may wait for a missing leader.
+    pub leader_waiters: Option<Arc<Semaphore>>,
 }
 
 /// An outcome, and where it comes from.
@@ -74,6 +80,7 @@ impl Entrance {
             principal: Arc::new(principal),
             connection,
             timeout: TIMEOUT_DEFAULT,
+            leader_waiters: None,
         }
     }
 
@@ -291,6 +298,19 @@ impl Entrance {
             FollowUp::CheckAgain(prefix) => self.principal.authorize_seeing(&prefix)?,
         }
         result
+    }
+
+    /// Completes if a request must give up: its partition has no leader, and [`Self::leader_waiters`] has no permit.
+    pub async fn cannot_wait_for_leader(&self, partition: PartitionId) {
+        let Some(permits) = &self.leader_waiters else {
+            return pending().await;
+        };
+        while self.port.backend.has_leader(partition) {
+            SystemClock.sleep(LEADER_CHECK_INTERVAL).await;
+        }
+        if let Ok(_permit) = permits.try_acquire() {
+            pending::<()>().await;
+        }
     }
 
     /// Completes when the node stops.

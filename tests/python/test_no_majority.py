@@ -6,6 +6,7 @@ A node looks for a leader for 10 s. So one fixture starts all calls together, an
 from concurrent.futures import ThreadPoolExecutor
 
 import kahuna_pb2 as kahuna
+import kahuna_pb2_grpc
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
@@ -94,3 +95,14 @@ def test_a_kahuna_call_can_have_the_headers_of_kapu(node):
     assert get_info("kapu-timeout-ms", "20").json()["type"] == kahuna.MUST_RETRY
     assert get_info("kapu-timeout-ms", "0").status_code == 400
     assert get_info("kapu-cluster", "0123456789abcdef").status_code == 421
+
+
+def test_requests_without_a_leader_do_not_fill_a_batch(node):
+    """Symptom: the stream was not read for 10 s at a time, and locks in partitions with a leader ended."""
+    get = kahuna.GetLockRequest(Resource="a")
+    requests = [kahuna.BatchClientLockRequest(Type=4, RequestId=number, GetLock=get) for number in range(1, 601)]
+    with node.channel() as channel:
+        replies = kahuna_pb2_grpc.LockerStub(channel).BatchClientLockRequests(iter(requests), timeout=TIMEOUT)
+        first = next(replies)
+    assert first.GetLock.Type == kahuna.MUST_RETRY
+    assert first.RequestId > 128, "the first 128 requests still wait"

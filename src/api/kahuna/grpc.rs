@@ -1,6 +1,7 @@
 //! Kahuna's gRPC service `Locker`.
 
 use axum::Router;
+use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use super::pb::batch_client_lock_request::Payload as Asked;
@@ -146,7 +147,8 @@ impl Locker for LockerApi {
         &self,
         requests: Request<Streaming<pb::BatchClientLockRequest>>,
     ) -> Result<Response<Self::BatchClientLockRequestsStream>, Status> {
-        let (entrance, sender) = (Entrance::of(&requests), Entrance::of(&requests));
+        let (entrance, mut sender) = (Entrance::of(&requests), Entrance::of(&requests));
+        sender.leader_waiters = Some(Semaphore::new(limits::BATCH_LEADER_WAITERS_MAX).into());
         let answer = move |request| Self.answer(sender.clone(), request);
         let permits = ConnectionState::of(requests.extensions()).stream_permits();
         let answers = answer_each(entrance.stream_task(), permits, requests.into_inner(), answer);
