@@ -66,6 +66,8 @@ pub mod hlc;
 pub mod limits;
 #[doc(hidden)]
 pub mod machine;
+#[cfg(feature = "node")]
+mod warning;
 
 #[cfg(feature = "node")]
 pub mod audit;

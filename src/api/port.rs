@@ -20,13 +20,14 @@ use tonic::service::Routes;
 use super::forced::Pipelines;
 use super::principal::Principal;
 use super::{Backend, Entrance, Options, grpc, health, host, rest};
-use crate::clock::BoxFuture;
+use crate::clock::{BoxFuture, SystemClock};
 use crate::limits;
 use crate::network::ForwardedRequests;
 use crate::security::{Authenticated, Denied, Security};
-use crate::server::{ConnectionState, RareWarning};
+use crate::server::ConnectionState;
 use crate::trace::{self, Trace, Traced};
 use crate::types::NodeId;
+use crate::warning::RareWarning;
 
 /// The port for clients, or the part of the port for peers that serves forwarded requests.
 pub struct Port {
@@ -141,7 +142,8 @@ impl Port {
         {
             return status.into_response().map(Body::new);
         }
-        self.refusals.warn(format_args!("a client is refused: {denied}"));
+        self.refusals
+            .warn(&SystemClock, format_args!("a client is refused: {denied}"));
         match grpc::is_call(request.headers()) {
             true => grpc::status_of_denied(&denied).into_http(),
             false => {

@@ -6,7 +6,7 @@
 //! immediately: the client can then try another node, while a connection in the backlog would wait for its timeout.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
@@ -20,11 +20,10 @@ use super::slots::Slots;
 use crate::clock::{Clock as _, SystemClock};
 use crate::limits;
 use crate::security::Security;
+use crate::warning::RareWarning;
 
 /// The pause after a failed accept. Usually there are no free descriptors, and the next attempt would fail too.
 const PAUSE: Duration = Duration::from_millis(100);
-/// The minimum interval between two warnings of one kind.
-const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The limit of open file descriptors of this process.
 pub fn descriptors_max() -> usize {
@@ -77,7 +76,7 @@ pub async fn accept(listener: TcpListener, bounds: Bounds, accepted: mpsc::Sende
         let (socket, from) = match listener.accept().await {
             Ok(connection) => connection,
             Err(error) => {
-                reports.warn(format_args!("cannot accept a connection: {error}"));
+                reports.warn(&SystemClock, format_args!("cannot accept a connection: {error}"));
                 SystemClock.sleep(PAUSE).await;
                 continue;
             }
@@ -88,9 +87,12 @@ pub async fn accept(listener: TcpListener, bounds: Bounds, accepted: mpsc::Sende
             } else {
                 ". Raise `ulimit -n` to allow more"
             };
-            reports.warn(format_args!(
-                "the limit of {max} connections on this port is reached; new connections are closed{advice}"
-            ));
+            reports.warn(
+                &SystemClock,
+                format_args!(
+                    "the limit of {max} connections on this port is reached; new connections are closed{advice}"
+                ),
+            );
             continue;
         };
         let (state, mut deadline) = (ConnectionState::default(), SystemClock.sleep(bounds.start_max));
@@ -105,30 +107,6 @@ pub async fn accept(listener: TcpListener, bounds: Bounds, accepted: mpsc::Sende
             .is_err()
         {
             return;
-        }
-    }
-}
-
-/// Rate-limits one kind of warning, so that many connections do not fill the log.
-#[derive(Default)]
-pub struct RareWarning {
-    last: Mutex<Option<Duration>>,
-}
-
-impl RareWarning {
-    /// Logs a warning, or a debug line if the last warning is recent.
-    pub fn warn(&self, message: std::fmt::Arguments<'_>) {
-        self.warn_at(SystemClock.now(), message);
-    }
-
-    /// The same with the time of another clock.
-    pub fn warn_at(&self, now: Duration, message: std::fmt::Arguments<'_>) {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.is_none_or(|last| now.saturating_sub(last) >= REPORT_INTERVAL) {
-            *last = Some(now);
-            tracing::warn!("{message}");
-        } else {
-            tracing::debug!("{message}");
         }
     }
 }

@@ -16,9 +16,11 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
 use super::ConnectionState;
-use super::accept::{Bounds, RareWarning};
+use super::accept::Bounds;
+use crate::clock::SystemClock;
 use crate::limits;
 use crate::security::{Authenticated, Evidence, Security, Stream};
+use crate::warning::RareWarning;
 
 /// The first byte of TLS.
 const HANDSHAKE_RECORD: u8 = 22;
@@ -60,9 +62,10 @@ impl Handshakes {
         }
         match Box::pin(self.in_turns(Stream::accept(socket, tls))).await {
             Ok(stream) if self.is_for_peers && !stream.certificate().is_some_and(|other| other.is_node()) => {
-                self.reports.warn(format_args!(
-                    "{from} is refused at the port for peers: it has no certificate of a node"
-                ));
+                self.reports.warn(
+                    &SystemClock,
+                    format_args!("{from} is refused at the port for peers: it has no certificate of a node"),
+                );
                 Err(io::ErrorKind::PermissionDenied.into())
             }
             Ok(stream) => {
@@ -77,7 +80,8 @@ impl Handshakes {
             }
             Err((error, mut socket)) => {
                 if error.kind() == io::ErrorKind::PermissionDenied {
-                    self.reports.warn(format_args!("TLS with {from} has failed: {error}"));
+                    self.reports
+                        .warn(&SystemClock, format_args!("TLS with {from} has failed: {error}"));
                 }
                 // Unread bytes would reset the connection, and the other side would lose the alert with the reason.
                 socket.shutdown().await?;

@@ -23,7 +23,7 @@ use crate::clock::{BoxFuture, Clock as _, SystemClock};
 use crate::env::NetworkError;
 use crate::limits;
 use crate::security::channel::describe;
-pub use accept::{Bounds, RareWarning, descriptors_max};
+pub use accept::{Bounds, descriptors_max};
 pub use state::ConnectionState;
 
 /// How long open connections may take to close when the listener stops.

@@ -26,8 +26,8 @@ use crate::error::{AdminError, CallError, NotLeader, Overloaded, RequestError};
 use crate::limits;
 use crate::lock::{Command, Outcome, Request};
 use crate::node::NodeHandle;
-use crate::server::RareWarning;
 use crate::types::{NodeId, PartitionId, Term};
+use crate::warning::RareWarning;
 
 /// The timeout of a request whose client has none.
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -208,7 +208,7 @@ impl Forwarder {
                 // Raft uses another connection, which may still work. Then nothing else shows this fault.
                 let reason = error.reason();
                 let message = format_args!("cannot forward requests to node {leader} at {address}: {reason}");
-                self.0.unreachable.warn_at(self.now(), message);
+                self.0.unreachable.warn(&*self.0.clock, message);
                 self.no_leader(partition)
             }
             CallError::Request(error) => error,

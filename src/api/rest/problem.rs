@@ -134,7 +134,7 @@ impl From<RequestError> for Problem {
             RequestError::OtherCluster(_) => Kind::OtherCluster,
             RequestError::NotLeader(_) => {
                 let detail = format!(
-                    "{error}; if that lasts, `kapu status` shows which nodes are missing. If none is, the log of this node shows why it cannot reach the leader"
+                    "{error}; if that lasts, `kapu status` shows which nodes are missing. If all are up, look for `cannot forward` in the log of this node"
                 );
                 return Self::new(Kind::Unavailable, detail);
             }
