@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::extract::{Params, parse, read};
 use super::problem::{Kind, Problem};
 use super::{Json, Node};
-use crate::api::entrance::{Answered, Entrance};
+use crate::api::Entrance;
 use crate::api::owner::owner_without_session;
 use crate::limits;
 use crate::lock::{Acquire, Command, HoldId, Holder, Outcome, Request};
@@ -64,7 +64,7 @@ pub async fn answer(
         }
     };
     match outcome {
-        Outcome::Extended { .. } | Outcome::Unlocked => Ok(StatusCode::OK.into_response()),
+        Outcome::Locked { .. } | Outcome::Unlocked => Ok(StatusCode::OK.into_response()),
         // Terraform repeats a call whose reply was lost.
         Outcome::LockDoesNotExist if method == "UNLOCK" => Ok(StatusCode::OK.into_response()),
         Outcome::Busy(holder) => Ok((StatusCode::LOCKED, Json(describe(&holder))).into_response()),
@@ -72,33 +72,37 @@ pub async fn answer(
     }
 }
 
-/// Takes the lock with a short lease, and then extends it. Terraform does not unlock after a call that has failed, so
-/// a first request that takes effect later must not have the whole lease.
+/// Takes the lock with a short lease, and then extends it.
+///
+/// A request can take effect after its call has failed, and Terraform then sends no `UNLOCK`. The short lease frees
+/// that lock. A cleanup by this node would be wrong: it could end the hold of a retry.
 async fn lock(entrance: &Entrance, wanted: Acquire) -> Result<Outcome, Problem> {
-    let first = Acquire {
-        ttl_ms: wanted.ttl_ms.min(limits::TERRAFORM_FIRST_TTL_MS_MAX),
-        ..wanted.clone()
-    };
-    let fencing_token = match execute(entrance, first.into()).await? {
-        Outcome::Locked { fencing_token, .. } => fencing_token,
-        refused => return Ok(refused),
+    let ttl_ms = wanted.ttl_ms.min(limits::TERRAFORM_FIRST_TTL_MS_MAX);
+    let outcome = execute(
+        entrance,
+        Acquire {
+            ttl_ms,
+            ..wanted.clone()
+        }
+        .into(),
+    )
+    .await?;
+    let (Outcome::Locked { fencing_token, .. }, true) = (&outcome, ttl_ms < wanted.ttl_ms) else {
+        return Ok(outcome);
     };
     let extend = Command::Extend {
         resource: wanted.resource,
         owner: wanted.owner,
         ttl_ms: wanted.ttl_ms,
-        hold: HoldId::Token(fencing_token),
+        hold: HoldId::Token(*fencing_token),
         is_final: false,
     };
     let why = match entrance.request(Request::Command(extend), entrance.timeout).await {
-        Ok(Answered {
-            outcome: extended @ Outcome::Extended { .. },
-            ..
-        }) => return Ok(extended),
+        Ok(answered) if matches!(answered.outcome, Outcome::Extended { .. }) => return Ok(outcome),
         Ok(_) => "the hold has ended".to_owned(),
         Err(error) => error.to_string(),
     };
-    let detail = format!("the lock was taken, but its whole lease is not confirmed: {why}");
+    let detail = format!("the lock was granted, but its lease may be short: {why}; repeat the call with the same ID");
     Err(Problem::new(Kind::Unknown, detail))
 }
 

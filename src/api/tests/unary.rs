@@ -1,4 +1,4 @@
-//! Tests of unary calls: validation, replies, and a distinct code for each error.
+//! Tests of single calls: validation, replies, and a distinct code for each error.
 
 use super::*;
 use crate::error::Overloaded;
