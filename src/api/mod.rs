@@ -117,7 +117,8 @@ impl Listener {
             port.guard(routes)
         };
         self.serve_routes(security, routes, stop).await;
-        // A place keeps its permit until it is given up. That may need the next leader of its partition.
+        // Waits until all waiters have left their lines, and so have returned their permits. Leaving may need the next
+        // leader of the partition, so this takes as long as a hand-over.
         let all = u32::try_from(limits::PLACES_KEPT_MAX).expect("the limit is small");
         tokio::select! {
             biased;
