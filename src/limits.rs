@@ -310,13 +310,10 @@ pub const CONNECTION_STREAM_REQUESTS_MAX: usize = 16 * 1024;
 pub const BATCH_LEADER_WAITERS_MAX: usize = STREAM_REQUESTS_MAX / 2;
 /// The maximum number of partitions in which one call renews or ends a lease of etcd at a time.
 pub const LEASE_REQUESTS_MAX: usize = 128;
-/// The number of requests that these calls of one connection divide among themselves.
-pub const CONNECTION_LEASE_REQUESTS: usize = 4 * 1024;
-/// The number of partitions in which a call renews or ends a lease at a time, if its connection has `calls` of them.
-#[must_use]
-pub const fn lease_requests(calls: usize) -> usize {
-    min(CONNECTION_LEASE_REQUESTS.div_ceil(calls), LEASE_REQUESTS_MAX)
-}
+/// The maximum number of requests with which the calls of one connection renew or end leases of etcd. One request of
+/// each call is not counted. At the limit, a call sends one request at a time, and a large lease may end. So the limit
+/// is high: requests to a partition without a leader count until their timeout.
+pub const CONNECTION_LEASE_REQUESTS_MAX: usize = 32 * 1024;
 /// The maximum size of the body of a REST request, in bytes. JSON needs up to six bytes for each byte of a text.
 pub const BODY_BYTES_MAX: usize = 6 * REQUEST_BYTES_MAX;
 /// The maximum time in which the body of a REST request must arrive.

@@ -112,7 +112,7 @@ impl Entrance {
             port.partitions,
             self.principal.identity(),
             Arc::clone(&port.places),
-            self.connection.lease_calls(),
+            self.connection.lease_permits(),
         )
     }
 

@@ -6,13 +6,10 @@ const _: () = {
     assert!(HELD_LOCK_COST_BYTES <= WAITER_COST_BYTES);
     // After a change of leader, all waiters of a client repeat their requests at once.
     assert!(PIPELINE_WAITERS_MAX * 2 <= PENDING_REQUESTS_MAX);
-    // The keep-alives of one connection leave room for other clients. A call keeps the share that it began with.
-    let (mut calls, mut requests) = (0, 0);
-    while calls < CONNECTION_STREAMS_MAX as usize + CONNECTION_STREAM_REQUESTS_MAX {
-        calls += 1;
-        requests += lease_requests(calls);
-    }
-    assert!(requests <= FORWARDED_REQUESTS_MAX / 4 * 3);
+    // One stream of keep-alives cannot use up the permits of its connection. One connection leaves room for others.
+    assert!(STREAM_REQUESTS_MAX * LEASE_REQUESTS_MAX <= CONNECTION_LEASE_REQUESTS_MAX);
+    let streams = CONNECTION_STREAMS_MAX as usize + CONNECTION_STREAM_REQUESTS_MAX + CONNECTION_LEASE_REQUESTS_MAX;
+    assert!(streams + 2 * PIPELINE_REQUESTS_MAX <= FORWARDED_REQUESTS_MAX);
     assert!(PARTITIONS_MAX as usize <= WATCHED_PARTITIONS_MAX);
     assert!(WATCHED_PARTITIONS_MAX / WATCH_WEIGHT_MIN as usize * 4 <= WATCHERS_MAX_DEFAULT);
     assert!(PEER_CONNECTIONS_MAX > NODES_MAX * 2 + 64);

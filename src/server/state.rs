@@ -25,7 +25,12 @@ struct Shared {
     certificate: OnceLock<Option<Certificate>>,
     waiters: OnceLock<Arc<Semaphore>>,
     stream_permits: OnceLock<Arc<Semaphore>>,
-    lease_calls: Arc<AtomicUsize>,
+    lease_permits: OnceLock<Arc<Semaphore>>,
+}
+
+/// Creates the semaphore at its first use. Most connections need none.
+fn permits(cell: &OnceLock<Arc<Semaphore>>, count: usize) -> Arc<Semaphore> {
+    Arc::clone(cell.get_or_init(|| Semaphore::new(count).into()))
 }
 
 impl ConnectionState {
@@ -74,22 +79,18 @@ impl ConnectionState {
 
     /// Counts a call that may wait without end, until the result is dropped. `None` at the limit.
     pub fn add_waiter(&self) -> Option<OwnedSemaphorePermit> {
-        let waiters = self
-            .0
-            .waiters
-            .get_or_init(|| Semaphore::new(limits::CONNECTION_WAITERS_MAX).into());
-        Arc::clone(waiters).try_acquire_owned().ok()
+        let waiters = permits(&self.0.waiters, limits::CONNECTION_WAITERS_MAX);
+        waiters.try_acquire_owned().ok()
     }
 
     /// The permits for requests that its streams of Kahuna and etcd share.
     pub fn stream_permits(&self) -> Arc<Semaphore> {
-        let create = || Semaphore::new(limits::CONNECTION_STREAM_REQUESTS_MAX).into();
-        Arc::clone(self.0.stream_permits.get_or_init(create))
+        permits(&self.0.stream_permits, limits::CONNECTION_STREAM_REQUESTS_MAX)
     }
 
-    /// The number of its calls that renew or end a lease of etcd. See [`limits::lease_requests`].
-    pub fn lease_calls(&self) -> Arc<AtomicUsize> {
-        Arc::clone(&self.0.lease_calls)
+    /// See [`limits::CONNECTION_LEASE_REQUESTS_MAX`].
+    pub fn lease_permits(&self) -> Arc<Semaphore> {
+        permits(&self.0.lease_permits, limits::CONNECTION_LEASE_REQUESTS_MAX)
     }
 
     fn clients(&self) -> MutexGuard<'_, BTreeMap<Identity, Arc<Authenticated>>> {

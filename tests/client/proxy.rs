@@ -8,7 +8,13 @@ use super::*;
 
 fn proxy_of(client: Client) -> Proxy {
     let places = Semaphore::new(kapu::limits::PLACES_KEPT_MAX).into();
-    Proxy::new(client, 1, Identity::default(), places, std::sync::Arc::default())
+    Proxy::new(
+        client,
+        1,
+        Identity::default(),
+        places,
+        Semaphore::new(kapu::limits::CONNECTION_LEASE_REQUESTS_MAX).into(),
+    )
 }
 
 struct Setup {

@@ -320,7 +320,7 @@ fn proxy_with_places(cluster: &Cluster, own: &kapu::Client, count: usize) -> (Pr
         partitions,
         Identity::default(),
         Arc::clone(&places),
-        Arc::default(),
+        Semaphore::new(kapu::limits::CONNECTION_LEASE_REQUESTS_MAX).into(),
     );
     (proxy, places)
 }

@@ -43,7 +43,7 @@ pub async fn run(common: Arc<Common>, number: u64, mut stopped: watch::Receiver<
         actor.common.setting.partitions,
         Identity::default(),
         places,
-        Arc::default(),
+        Semaphore::new(kapu::limits::CONNECTION_LEASE_REQUESTS_MAX).into(),
     );
     loop {
         tokio::select! {

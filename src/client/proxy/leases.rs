@@ -31,10 +31,11 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::Semaphore;
 
 use super::Proxy;
 use crate::client::{ClientError, List};
@@ -188,7 +189,7 @@ impl Proxy {
         let mut refusal = None;
         if let Some(Links { unready, .. }) = links.take_if(|links| !links.unready.is_empty()) {
             let renew = |other| self.renew_unready(id, home, other, ttl_ms);
-            match try_send_each(&self.lease_calls, unready, renew).await {
+            match try_send_each(&self.lease_permits, unready, renew).await {
                 Ok(renewed) if renewed.contains(&false) => return self.close_all(id, home).await.map(|()| None),
                 Ok(_) => {}
                 // The limit may last longer than the lease, whose locks must not end while its client tries again.
@@ -201,7 +202,7 @@ impl Proxy {
         let Some(Links { ready, .. }) = links else {
             return Ok(None);
         };
-        let renewed = try_send_each(&self.lease_calls, ready, |other| self.renew(id, other, ttl_ms)).await?;
+        let renewed = try_send_each(&self.lease_permits, ready, |other| self.renew(id, other, ttl_ms)).await?;
         if renewed.contains(&false) {
             return self.close_all(id, home).await.map(|()| None);
         }
@@ -371,7 +372,7 @@ impl Proxy {
         let Links { ready, unready } = self.links(id, home).await?.unwrap_or_default();
         let mut others = unready;
         others.extend(ready.iter().map(|session| session.partition));
-        try_send_each(&self.lease_calls, others, |other| self.close_other(id, home, other)).await?;
+        try_send_each(&self.lease_permits, others, |other| self.close_other(id, home, other)).await?;
         self.close(id, home.partition, HoldId::Token(home.token)).await
     }
 
@@ -436,25 +437,30 @@ impl Proxy {
 
 /// Sends the requests of one lease to its partitions. The results are in any order; an error cancels the others.
 ///
-/// The more `calls` are in progress, the fewer requests this one sends at a time. Permits for each request would not
-/// work: a few calls could hold them all, with requests to partitions without a leader.
+/// One request at a time needs no permit. Nothing waits for a permit, because requests to partitions without a leader
+/// may have them all.
 async fn try_send_each<I, T, F: Future<Output = Result<T, ClientError>>>(
-    calls: &AtomicUsize,
+    permits: &Semaphore,
     items: Vec<I>,
     request: impl Fn(I) -> F,
 ) -> Result<Vec<T>, ClientError> {
-    struct Counted<'a>(&'a AtomicUsize);
-    impl Drop for Counted<'_> {
-        fn drop(&mut self) {
-            self.0.fetch_sub(1, Ordering::Relaxed);
+    let (mut unsent, mut running) = (items.into_iter(), FuturesUnordered::new());
+    // The permits belong to the call and not to a request, so the last request in progress has none.
+    let (mut held, mut results) = (Vec::new(), Vec::new());
+    loop {
+        let concurrency = (running.len() + unsent.len()).min(limits::LEASE_REQUESTS_MAX);
+        held.truncate(concurrency.saturating_sub(1));
+        held.extend((held.len() + 1..concurrency).map_while(|_| permits.try_acquire().ok()));
+        while running.len() <= held.len()
+            && let Some(item) = unsent.next()
+        {
+            running.push(request(item));
+        }
+        match running.next().await {
+            Some(result) => results.push(result?),
+            None => return Ok(results),
         }
     }
-    let (others, _counted) = (calls.fetch_add(1, Ordering::Relaxed), Counted(calls));
-    let requests = stream::iter(items).map(request);
-    requests
-        .buffer_unordered(limits::lease_requests(others + 1))
-        .try_collect()
-        .await
 }
 
 fn valid_ttl(ms: u64) -> u64 {

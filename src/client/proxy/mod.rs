@@ -9,7 +9,6 @@ mod observe;
 mod waiting;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 
 use tokio::sync::Semaphore;
 
@@ -27,27 +26,27 @@ pub struct Proxy {
     identity: Identity,
     /// One permit for each place in a line.
     places: Arc<Semaphore>,
-    /// The number of calls that renew or end a lease in its partitions.
-    lease_calls: Arc<AtomicUsize>,
+    /// See [`crate::limits::CONNECTION_LEASE_REQUESTS_MAX`].
+    lease_permits: Arc<Semaphore>,
 }
 
 impl Proxy {
     /// A proxy for `identity`, in a cluster with this number of partitions. All proxies of a node share `places`, and
-    /// those of a connection share `lease_calls`.
+    /// those of a connection share `lease_permits`.
     #[must_use]
     pub const fn new(
         client: Client,
         partitions: u32,
         identity: Identity,
         places: Arc<Semaphore>,
-        lease_calls: Arc<AtomicUsize>,
+        lease_permits: Arc<Semaphore>,
     ) -> Self {
         Self {
             client,
             partitions,
             identity,
             places,
-            lease_calls,
+            lease_permits,
         }
     }
 
