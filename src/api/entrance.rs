@@ -257,7 +257,11 @@ impl Entrance {
             Telemetry::begin(&self.port, &request),
             request.partition(self.port.partitions),
         );
-        let result = trace::poll_in(telemetry.trace(), self.request_uncounted(request, timeout)).await;
+        let result = tokio::select! {
+            biased;
+            result = trace::poll_in(telemetry.trace(), self.request_uncounted(request, timeout)) => result,
+            () = self.cannot_wait_for_leader(partition) => Err(RequestError::Unknown("too many requests wait for a leader")),
+        };
         telemetry.end(&result);
         Ok(Answered {
             outcome: result?,
@@ -301,7 +305,7 @@ impl Entrance {
     }
 
     /// Completes if a request must give up: its partition has no leader, and [`Self::leader_waiters`] has no permit.
-    pub async fn cannot_wait_for_leader(&self, partition: PartitionId) {
+    async fn cannot_wait_for_leader(&self, partition: PartitionId) {
         let Some(permits) = &self.leader_waiters else {
             return pending().await;
         };

@@ -79,16 +79,7 @@ impl From<RequestError> for Failure {
 
 impl Call<'_> {
     async fn answer(self, entrance: &Entrance, timeout: Duration) -> Result<Reply, Failure> {
-        let request = self.request()?;
-        let partition = request.partition(entrance.partitions());
-        let Answered { outcome, leader } = tokio::select! {
-            biased;
-            answered = entrance.request(request, timeout) => answered?,
-            () = entrance.cannot_wait_for_leader(partition) => {
-                let reason = format!("partition {partition} has no leader, and too many requests of the batch wait");
-                return Err(Failure(ResponseType::MustRetry, reason));
-            }
-        };
+        let Answered { outcome, leader } = entrance.request(self.request()?, timeout).await?;
         Ok(Reply {
             // Clients may send their next call to this URL.
             served_from: leader.map(|address| entrance.url_of(&address)),
