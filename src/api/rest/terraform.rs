@@ -102,7 +102,9 @@ async fn lock(entrance: &Entrance, wanted: Acquire) -> Result<Outcome, Problem> 
         Ok(_) => "the hold has ended".to_owned(),
         Err(error) => error.to_string(),
     };
-    let detail = format!("the lock was granted, but its lease may be short: {why}; repeat the call with the same ID");
+    let detail = format!(
+        "the lock was granted, but the extension of its lease is not confirmed: {why}; repeat the call with the same ID"
+    );
     Err(Problem::new(Kind::Unknown, detail))
 }
 
