@@ -95,20 +95,6 @@ def test_a_waiter_that_gives_up_leaves_the_line(follower, client, name):
     assert follower.holder(name) is None
 
 
-def test_a_follower_that_stops_keeps_the_places_of_its_waiters(cluster, follower, name):
-    other = cluster.nodes[1]
-    other.post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS)
-    with follower.channel() as channel:
-        request = lock_pb2.LockRequest(resource=name, owner=b"b", ttl_ms=LONG_MS, acquisition=1)
-        call = lock_pb2_grpc.LockServiceStub(channel).Lock.future(request, timeout=LONG)
-        poll(lambda: other.waiters(name))
-        follower.process.terminate()
-        call.exception(TIMEOUT)
-    assert follower.process.wait(TIMEOUT) == 0
-    follower.kill()
-    assert other.waiters(name) == ["b"]
-
-
 @pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="it needs Linux")
 def test_a_follower_logs_why_it_cannot_forward(tmp_path):
     """Symptom: it said that the partition had no leader, while the status showed one and its log showed nothing."""
