@@ -77,24 +77,20 @@ pub async fn answer(
 /// A request can take effect after its call has failed, and Terraform then sends no `UNLOCK`. The short lease frees
 /// that lock. A cleanup by this node would be wrong: it could end the hold of a retry.
 async fn lock(entrance: &Entrance, wanted: Acquire) -> Result<Outcome, Problem> {
-    let ttl_ms = wanted.ttl_ms.min(limits::TERRAFORM_FIRST_TTL_MS_MAX);
-    let outcome = execute(
-        entrance,
-        Acquire {
-            ttl_ms,
-            ..wanted.clone()
-        }
-        .into(),
-    )
-    .await?;
-    let (Outcome::Locked { fencing_token, .. }, true) = (&outcome, ttl_ms < wanted.ttl_ms) else {
-        return Ok(outcome);
+    let first = Acquire {
+        ttl_ms: wanted.ttl_ms.min(limits::TERRAFORM_FIRST_TTL_MS_MAX),
+        ..wanted.clone()
+    };
+    let outcome = execute(entrance, first.into()).await?;
+    let fencing_token = match outcome {
+        Outcome::Locked { fencing_token, .. } if wanted.ttl_ms > limits::TERRAFORM_FIRST_TTL_MS_MAX => fencing_token,
+        _ => return Ok(outcome),
     };
     let extend = Command::Extend {
         resource: wanted.resource,
         owner: wanted.owner,
         ttl_ms: wanted.ttl_ms,
-        hold: HoldId::Token(*fencing_token),
+        hold: HoldId::Token(fencing_token),
         is_final: false,
     };
     let why = match entrance.request(Request::Command(extend), entrance.timeout).await {
