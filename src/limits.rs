@@ -306,7 +306,7 @@ pub const WATCH_WEIGHT_MIN: u32 = 16;
 pub const STREAM_REQUESTS_MAX: usize = 256;
 /// The same for all these streams of one connection, without the first request of each. Above it, a stream ends.
 pub const CONNECTION_STREAM_REQUESTS_MAX: usize = 16 * 1024;
-/// The maximum number of requests in a stream of Kahuna that wait for a missing leader. Further ones get `MustRetry`.
+/// The maximum number of requests in a stream of Kahuna that wait to reach a leader. Further ones get `MustRetry`.
 pub const BATCH_LEADER_WAITERS_MAX: usize = STREAM_REQUESTS_MAX / 2;
 /// The maximum number of partitions in which one call renews or ends a lease of etcd at a time.
 pub const LEASE_REQUESTS_MAX: usize = 128;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 use crate::admin::{AdminReply, AdminRequest};
 use crate::clock::BoxFuture;
@@ -20,8 +20,14 @@ pub trait Backend: Send + Sync + 'static {
     /// Executes or refuses a request at this node, for a client that waits for `timeout` from now. Never blocks.
     /// `reply` is called exactly once, on any thread, possibly before this returns.
     fn submit_locally(&self, request: Request, timeout: Duration, reply: OutcomeCallback);
-    /// Executes a request at its leader. By default, only if that is this node.
-    fn request(&self, request: Request, timeout: Duration) -> BoxFuture<'_, Result<Outcome, RequestError>> {
+    /// Executes a request at its leader. By default, only if that is this node. `leader_waiters` is as for
+    /// [`Forwarder::request_with_limit`].
+    fn request<'a>(
+        &'a self,
+        request: Request,
+        timeout: Duration,
+        _leader_waiters: Option<&'a Semaphore>,
+    ) -> BoxFuture<'a, Result<Outcome, RequestError>> {
         let (sender, result) = oneshot::channel();
         self.submit_locally(request, timeout, Box::new(|result| drop(sender.send(result))));
         Box::pin(async { result.await.unwrap_or(Err(DROPPED)) })
@@ -29,10 +35,6 @@ pub trait Backend: Send + Sync + 'static {
     /// The client address of the node that the requests of a partition are forwarded to.
     fn leader_address(&self, _partition: PartitionId) -> Option<String> {
         None
-    }
-    /// Whether this node knows a leader of the partition.
-    fn has_leader(&self, _partition: PartitionId) -> bool {
-        true
     }
     /// The recent requests per second in each partition.
     fn loads(&self) -> Vec<u64> {
@@ -103,16 +105,17 @@ impl Backend for Forwarder {
         self.own().submit(request, timeout, reply);
     }
 
-    fn request(&self, request: Request, timeout: Duration) -> BoxFuture<'_, Result<Outcome, RequestError>> {
-        Box::pin(Self::request(self, request, timeout))
+    fn request<'a>(
+        &'a self,
+        request: Request,
+        timeout: Duration,
+        leader_waiters: Option<&'a Semaphore>,
+    ) -> BoxFuture<'a, Result<Outcome, RequestError>> {
+        Box::pin(self.request_with_limit(request, timeout, leader_waiters))
     }
 
     fn leader_address(&self, partition: PartitionId) -> Option<String> {
         Self::leader_address(self, partition)
-    }
-
-    fn has_leader(&self, partition: PartitionId) -> bool {
-        self.own().node().leader(partition).is_some()
     }
 
     fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {

@@ -1,6 +1,5 @@
 //! The place where the requests of all protocols enter the node, and where permissions are checked.
 
-use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,7 +19,7 @@ use super::telemetry::Telemetry;
 use crate::admin::{AdminCaller, AdminReply, AdminRequest};
 use crate::client::proxy::Proxy;
 use crate::client::{CallOptions, Caller, Client, ClientEnv, ClientError};
-use crate::clock::{BoxFuture, Clock as _, SystemClock};
+use crate::clock::{BoxFuture, SystemClock};
 use crate::config::CLIENT_ADDRESS_DEFAULT;
 use crate::error::{AdminError, CallError, Denied, NotLeader, RequestError};
 use crate::lock::{Command, ForcedRelease, HoldId, Outcome, Request};
@@ -39,9 +38,6 @@ pub const LEADER_KEY: &str = "kapu-leader-address";
 
 pub const STOPPING: &str = "this node is stopping; repeat the call at another node";
 
-/// How often a request of a stream checks whether its partition still has a leader.
-const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
 /// The replies of a gRPC stream.
 pub type Replies<T> = BoxStream<'static, Result<T, Status>>;
 
@@ -51,10 +47,10 @@ pub type Replies<T> = BoxStream<'static, Result<T, Status>>;
 pub struct Entrance {
     port: Arc<Port>,
     principal: Arc<Principal>,
-    connection: ConnectionState,
+    pub connection: ConnectionState,
     /// For each request of a call whose protocol has no timeout of its own.
     pub timeout: Duration,
-    /// For a stream: one permit for each of its requests that may wait for a missing leader.
+    /// For a stream: one permit for each of its requests that may wait for a leader.
     pub leader_waiters: Option<Arc<Semaphore>>,
 }
 
@@ -257,11 +253,7 @@ impl Entrance {
             Telemetry::begin(&self.port, &request),
             request.partition(self.port.partitions),
         );
-        let result = tokio::select! {
-            biased;
-            result = trace::poll_in(telemetry.trace(), self.request_uncounted(request, timeout)) => result,
-            () = self.cannot_wait_for_leader(partition) => Err(RequestError::Unknown("too many requests wait for a leader")),
-        };
+        let result = trace::poll_in(telemetry.trace(), self.request_uncounted(request, timeout)).await;
         telemetry.end(&result);
         Ok(Answered {
             outcome: result?,
@@ -273,7 +265,11 @@ impl Entrance {
     pub async fn request_uncounted(&self, request: Request, timeout: Duration) -> Result<Outcome, RequestError> {
         let request = self.principal.authorize(request)?;
         let follow_up = self.follow_up_of(&request);
-        let result = self.port.backend.request(request, timeout).await;
+        let result = self
+            .port
+            .backend
+            .request(request, timeout, self.leader_waiters.as_deref())
+            .await;
         match follow_up {
             Some(follow_up) => self.finish(follow_up, result),
             None => result,
@@ -302,19 +298,6 @@ impl Entrance {
             FollowUp::CheckAgain(prefix) => self.principal.authorize_seeing(&prefix)?,
         }
         result
-    }
-
-    /// Completes if a request must give up: its partition has no leader, and [`Self::leader_waiters`] has no permit.
-    async fn cannot_wait_for_leader(&self, partition: PartitionId) {
-        let Some(permits) = &self.leader_waiters else {
-            return pending().await;
-        };
-        while self.port.backend.has_leader(partition) {
-            SystemClock.sleep(LEADER_CHECK_INTERVAL).await;
-        }
-        if let Ok(_permit) = permits.try_acquire() {
-            pending::<()>().await;
-        }
     }
 
     /// Completes when the node stops.
@@ -387,7 +370,7 @@ impl Caller for OwnNode {
                     entrance
                         .port
                         .backend
-                        .request(request.with_identity(&entrance.principal.identity()), timeout)
+                        .request(request.with_identity(&entrance.principal.identity()), timeout, None)
                         .await?
                 }
                 request => entrance.request(request, timeout).await?.outcome,

@@ -11,6 +11,7 @@
 //! - An attempt names the term of its leader. Otherwise a delayed attempt could take effect when that node leads again,
 //!   after the client has repeated the command at another leader, and has sent later ones.
 
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +39,9 @@ const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(80);
 /// How long an attempt still waits for the old leader after the election of a new one.
 const OLD_LEADER_GRACE: Duration = Duration::from_millis(200);
+/// How often an attempt checks whether its partition still has a leader. A leader of a
+/// partition without a replica at this node is forgotten without a notification.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout of a forwarded administration or status request. Clients wait a little longer.
 const ADMIN_TIMEOUT: Duration = Duration::from_millis(1_500);
 
@@ -90,6 +94,17 @@ impl Forwarder {
     /// # Errors
     /// [`RequestError::NotLeader`] if no leader was reached in time, or the error of the leader.
     pub async fn request(&self, request: Request, timeout: Duration) -> Result<Outcome, RequestError> {
+        self.request_with_limit(request, timeout, None).await
+    }
+
+    /// The same, but the request needs a permit of `leader_waiters` to wait for a leader that is missing or cannot be
+    /// reached. So such requests cannot fill a stream that also has requests for other partitions.
+    pub(crate) async fn request_with_limit(
+        &self,
+        request: Request,
+        timeout: Duration,
+        leader_waiters: Option<&Semaphore>,
+    ) -> Result<Outcome, RequestError> {
         let _slot = self.admit(&request)?;
         let timeout = match request {
             Request::Watch(_) => timeout.min(WATCH_TIMEOUT_MAX),
@@ -102,7 +117,7 @@ impl Forwarder {
                 let (sender, result) = oneshot::channel();
                 let reply = Box::new(move |result| drop(sender.send(result)));
                 let parts = keep_alive::split(holds, (ttl_ms, by), self.node().partitions(), reply);
-                let parts: Vec<_> = parts.map(|part| self.renew(part, deadline)).collect();
+                let parts: Vec<_> = parts.map(|part| self.renew(part, deadline, leader_waiters)).collect();
                 join_all(parts).await;
                 result.await.unwrap_or(Err(LOST))
             }
@@ -112,11 +127,11 @@ impl Forwarder {
                     leave: Some(wanted.leave()),
                     deadline,
                 };
-                let result = self.at_leader(&request, deadline).await;
+                let result = self.at_leader(&request, deadline, leader_waiters).await;
                 place.leave = None;
                 result
             }
-            request => self.at_leader(&request, deadline).await,
+            request => self.at_leader(&request, deadline, leader_waiters).await,
         }
     }
 
@@ -134,13 +149,26 @@ impl Forwarder {
 
     /// Renews the holds of one partition. It has half of the time, so that a partition without a leader does not delay
     /// the reply for the others until the client has given up.
-    async fn renew(&self, (_, command, reply): keep_alive::Part, deadline: Duration) {
+    async fn renew(
+        &self,
+        (_, command, reply): keep_alive::Part,
+        deadline: Duration,
+        leader_waiters: Option<&Semaphore>,
+    ) {
         let deadline = deadline - self.left(deadline) / 2;
-        reply(self.at_leader(&Request::Command(command), deadline).await);
+        reply(
+            self.at_leader(&Request::Command(command), deadline, leader_waiters)
+                .await,
+        );
     }
 
     /// Makes attempts until one may have taken effect, or until `deadline`.
-    async fn at_leader(&self, request: &Request, deadline: Duration) -> Result<Outcome, RequestError> {
+    async fn at_leader(
+        &self,
+        request: &Request,
+        deadline: Duration,
+        leader_waiters: Option<&Semaphore>,
+    ) -> Result<Outcome, RequestError> {
         let partitions = self.node().partitions();
         let partition = request.partition(partitions);
         if partition >= PartitionId::system(partitions) {
@@ -149,24 +177,45 @@ impl Forwarder {
         // A node without a cluster could not check the cluster of the request.
         let cluster = self.node().cluster().ok_or_else(|| self.no_leader(partition))?;
         let (mut hint, mut pause, mut asked_in) = (None, PAUSE_MIN, Term(0));
+        let mut waiter = LeaderWaiter {
+            permits: leader_waiters,
+            permit: None,
+        };
         loop {
             let (known, term) = (self.node().leader(partition), self.node().term(partition));
             let route = route((known, term), hint.take(), asked_in);
             asked_in = term;
             if let Some((leader, term)) = route {
                 let options = CallOptions { term, ..cluster.into() };
-                match self.attempt(leader, options, request, self.left(deadline)).await {
+                let result = tokio::select! {
+                    biased;
+                    result = self.attempt(leader, options, request, self.left(deadline)) => result,
+                    () = self.must_give_up(partition, &mut waiter) => return Err(LOST),
+                };
+                match result {
                     Err(RequestError::NotLeader(refusal)) => hint = refusal.leader.map(|leader| leader.node),
                     Err(RequestError::Unknown(_)) if !matches!(request, Request::Command(_)) => {}
                     result => return result,
                 }
             }
-            if self.left(deadline) <= 2 * pause {
+            let is_first_redirect = hint.is_some() && pause == PAUSE_MIN;
+            if self.left(deadline) <= 2 * pause || !(is_first_redirect || waiter.may_wait()) {
                 return Err(self.no_leader(partition));
             }
             self.0.clock.sleep(pause).await;
             pause = (2 * pause).min(PAUSE_MAX);
         }
+    }
+
+    /// Completes if the partition loses its leader during an attempt, and the request may not wait for another one.
+    async fn must_give_up(&self, partition: PartitionId, waiter: &mut LeaderWaiter<'_>) {
+        while waiter.needs_permit() {
+            self.0.clock.sleep(LEADER_CHECK_INTERVAL).await;
+            if self.node().leader(partition).is_none() && !waiter.may_wait() {
+                return;
+            }
+        }
+        pending().await
     }
 
     /// Sends a request to one node. The error is `NotLeader` if it had no effect, and another node may execute it.
@@ -274,6 +323,27 @@ fn route((known, term): (Option<NodeId>, Term), hint: Option<NodeId>, asked_in: 
     match hint {
         Some(leader) if hint != known && term == asked_in => Some((leader, term.next())),
         _ => Some((known?, term)),
+    }
+}
+
+/// Decides whether one request may wait for a leader.
+struct LeaderWaiter<'a> {
+    /// `None` if there is no limit.
+    permits: Option<&'a Semaphore>,
+    permit: Option<SemaphorePermit<'a>>,
+}
+
+impl LeaderWaiter<'_> {
+    const fn needs_permit(&self) -> bool {
+        self.permits.is_some() && self.permit.is_none()
+    }
+
+    /// Takes a permit if the request needs one, and keeps it.
+    fn may_wait(&mut self) -> bool {
+        if self.needs_permit() {
+            self.permit = self.permits.and_then(|permits| permits.try_acquire().ok());
+        }
+        !self.needs_permit()
     }
 }
 

@@ -9,7 +9,6 @@ use crate::api::entrance::Replies;
 use crate::api::streams::answer_each;
 use crate::client::proxy::LeaseId;
 use crate::limits::{self, ETCD_LIST_ITEMS_MAX};
-use crate::server::ConnectionState;
 
 /// A shorter ttl is raised to this one, as in etcd.
 const TTL_SECONDS_MIN: i64 = 2;
@@ -79,7 +78,7 @@ impl pb::lease_server::Lease for EtcdApi {
         let etcd = Etcd::of(&requests);
         let entrance = etcd.entrance.clone();
         let renew = move |request: pb::LeaseKeepAliveRequest| etcd.clone().renew(request.id);
-        let permits = ConnectionState::of(requests.extensions()).stream_permits();
+        let permits = entrance.connection.stream_permits();
         let renewals = answer_each(entrance.stream_task(), permits, requests.into_inner(), renew);
         Ok(Response::new(entrance.replies(renewals)))
     }

@@ -21,7 +21,6 @@ use super::services::{Server, route_with};
 use crate::client::ClientError;
 use crate::client::proxy::Proxy;
 use crate::limits;
-use crate::server::ConnectionState;
 use crate::types::FencingToken;
 use pb::etcdserverpb::ResponseHeader;
 use pb::etcdserverpb::cluster_server::ClusterServer;
@@ -119,7 +118,7 @@ fn status_of(error: ClientError) -> Status {
 
 /// Counts a call that waits towards the limit of its connection, until the result is dropped.
 fn count_waiter<T>(request: &Request<T>) -> Result<OwnedSemaphorePermit, Status> {
-    ConnectionState::of(request.extensions()).add_waiter().ok_or_else(|| {
+    Entrance::of(request).connection.add_waiter().ok_or_else(|| {
         let limit = limits::CONNECTION_WAITERS_MAX;
         Status::resource_exhausted(format!("{limit} calls wait on this connection; use more connections"))
     })

@@ -14,7 +14,6 @@ use crate::api::grpc::timeout_of;
 use crate::api::services::route;
 use crate::api::streams::answer_each;
 use crate::limits;
-use crate::server::ConnectionState;
 
 pub fn router() -> Router {
     route(LockerServer::new(LockerApi).max_decoding_message_size(limits::REQUEST_BYTES_MAX))
@@ -150,7 +149,7 @@ impl Locker for LockerApi {
         let (entrance, mut sender) = (Entrance::of(&requests), Entrance::of(&requests));
         sender.leader_waiters = Some(Semaphore::new(limits::BATCH_LEADER_WAITERS_MAX).into());
         let answer = move |request| Self.answer(sender.clone(), request);
-        let permits = ConnectionState::of(requests.extensions()).stream_permits();
+        let permits = entrance.connection.stream_permits();
         let answers = answer_each(entrance.stream_task(), permits, requests.into_inner(), answer);
         Ok(Response::new(entrance.replies(answers)))
     }

@@ -1,6 +1,6 @@
-//! A forwarder whose requests are delayed on their way to the leader.
+//! A forwarder whose requests are delayed on their way to the leader, or do not reach it.
 
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
 use super::*;
 use crate::admin::{AdminCaller, AdminRequest};
@@ -9,16 +9,21 @@ use crate::env::TokioSpawn;
 use crate::error::CallError;
 use crate::status::NodeStatus;
 
-/// Gives the options of each request to the test, and never replies.
-struct Stalled(mpsc::UnboundedSender<CallOptions>);
+const TEST_TIME_MAX: Duration = Duration::from_secs(60);
 
-impl AdminCaller for Stalled {
+/// Gives the options of each request to the test. Then it fails with `error`, or never replies.
+struct Peer {
+    sent: mpsc::UnboundedSender<CallOptions>,
+    error: Option<CallError>,
+}
+
+impl AdminCaller for Peer {
     fn status(&self, _: &str, _: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
         Box::pin(std::future::pending())
     }
 }
 
-impl Caller for Stalled {
+impl Caller for Peer {
     fn call(
         &self,
         _: &str,
@@ -26,8 +31,11 @@ impl Caller for Stalled {
         _: Request,
         _: Duration,
     ) -> BoxFuture<'static, Result<Outcome, CallError>> {
-        self.0.send(options).unwrap();
-        Box::pin(std::future::pending())
+        self.sent.send(options).unwrap();
+        match self.error.clone() {
+            Some(error) => Box::pin(async { Err(error) }),
+            None => Box::pin(std::future::pending()),
+        }
     }
 }
 
@@ -43,49 +51,122 @@ async fn elect(nodes: &[LockHandle], to: NodeId) {
     }
 }
 
-/// Symptom: a lease of etcd took a lock again after its `Unlock`, and kept it as long as its program ran.
-#[tokio::test]
-async fn a_delayed_request_is_refused_when_its_leader_leads_again() {
-    tokio::select! {
-        biased;
-        () = delay_a_request() => {}
-        () = SystemClock.sleep(Duration::from_secs(60)) => panic!("the old leader has not refused the request"),
+/// Two nodes, and a forwarder of the first one, whose requests go to a [`Peer`].
+struct Pair {
+    running: Vec<Node>,
+    nodes: Vec<LockHandle>,
+    forwarder: Forwarder,
+    sent: mpsc::UnboundedReceiver<CallOptions>,
+}
+
+impl Pair {
+    async fn start(error: Option<CallError>) -> Self {
+        let voters: BTreeMap<_, _> = (1..=2).map(|id| (NodeId(id), format!("node-{id}:1"))).collect();
+        let (network, mut running) = (MemoryNetwork::default(), Vec::new());
+        for id in voters.keys() {
+            let (env, config) = (Env::memory(&network).unwrap(), NodeConfig::voter(*id, &voters));
+            running.push(start(env, config, FencingToken(1)).await.unwrap());
+        }
+        let nodes: Vec<_> = running.iter().map(|node| LockHandle::new(node.handle())).collect();
+        let (sender, sent) = mpsc::unbounded_channel();
+        let (peer, clock) = (Arc::new(Peer { sent: sender, error }), Arc::new(SystemClock));
+        let forwarder = Forwarder::new(nodes[0].clone(), peer, clock, Arc::new(TokioSpawn));
+        Self {
+            running,
+            nodes,
+            forwarder,
+            sent,
+        }
+    }
+
+    /// Forwards a request to the second node. Returns its options, and the request, which still runs.
+    async fn forward(
+        &mut self,
+        leader_waiters: &Arc<Semaphore>,
+    ) -> (CallOptions, BoxFuture<'static, Result<Outcome, RequestError>>) {
+        loop {
+            elect(&self.nodes, NodeId(2)).await;
+            let mut request = self.request(leader_waiters);
+            tokio::select! {
+                biased;
+                options = self.sent.recv() => return (options.unwrap(), request),
+                // The first node has won another election.
+                _ = &mut request => {}
+            }
+        }
+    }
+
+    fn request(&self, leader_waiters: &Arc<Semaphore>) -> BoxFuture<'static, Result<Outcome, RequestError>> {
+        let (forwarder, permits) = (self.forwarder.clone(), Arc::clone(leader_waiters));
+        Box::pin(async move {
+            forwarder
+                .request_with_limit(try_lock("a"), 2 * TEST_TIME_MAX, Some(&permits))
+                .await
+        })
+    }
+
+    async fn stop(self) {
+        for node in self.running {
+            node.stop().await;
+        }
     }
 }
 
-async fn delay_a_request() {
-    let voters: BTreeMap<_, _> = (1..=2).map(|id| (NodeId(id), format!("node-{id}:1"))).collect();
-    let (network, mut running, mut nodes) = (MemoryNetwork::default(), Vec::new(), Vec::new());
-    for id in voters.keys() {
-        let config = NodeConfig::voter(*id, &voters);
-        let node = start(Env::memory(&network).unwrap(), config, FencingToken(1))
-            .await
-            .unwrap();
-        nodes.push(LockHandle::new(node.handle()));
-        running.push(node);
+async fn in_time<T>(work: impl Future<Output = T>) -> T {
+    tokio::select! {
+        biased;
+        result = work => result,
+        () = SystemClock.sleep(TEST_TIME_MAX) => panic!("no refusal after {TEST_TIME_MAX:?}"),
     }
-    let (sender, mut sent) = mpsc::unbounded_channel();
-    let (peers, clock) = (Arc::new(Stalled(sender)), Arc::new(SystemClock));
-    let forwarder = Forwarder::new(nodes[0].clone(), peers, clock, Arc::new(TokioSpawn));
-    let delayed = loop {
-        elect(&nodes, NodeId(2)).await;
-        tokio::select! {
-            biased;
-            options = sent.recv() => break options.unwrap(),
-            // The first node has won another election.
-            _ = forwarder.request(try_lock("a"), Duration::MAX) => {}
+}
+
+/// Symptom: a batch of Kahuna was not read for 10 s, while a firewall blocked the forwards to one leader.
+#[tokio::test]
+async fn a_request_needs_a_permit_to_wait_for_a_leader_that_cannot_be_reached() {
+    let (endpoint, reason) = (String::new(), String::new());
+    let mut pair = Pair::start(Some(CallError::Unreachable { endpoint, reason })).await;
+    let permits = Arc::new(Semaphore::new(1));
+    let (_, waiting) = pair.forward(&permits).await;
+    assert_eq!(permits.available_permits(), 0);
+    let refused = async {
+        while !matches!(pair.request(&permits).await, Err(RequestError::NotLeader(_))) {
+            elect(&pair.nodes, NodeId(2)).await;
         }
     };
+    in_time(refused).await;
+    drop(waiting);
+    assert_eq!(permits.available_permits(), 1);
+    pair.stop().await;
+}
+
+#[tokio::test]
+async fn a_request_without_a_permit_ends_when_its_leader_is_lost() {
+    let mut pair = Pair::start(None).await;
+    let (_, request) = pair.forward(&Arc::new(Semaphore::new(0))).await;
+    // Unlike a stop, this does not transfer the leadership.
+    drop(pair.running.pop());
+    assert!(matches!(in_time(request).await, Err(RequestError::Unknown(_))));
+    pair.stop().await;
+}
+
+/// Symptom: a lease of etcd took a lock again after its `Unlock`, and kept it as long as its program ran.
+#[tokio::test]
+async fn a_delayed_request_is_refused_when_its_leader_leads_again() {
+    let mut pair = Pair::start(None).await;
+    in_time(delay_a_request(&mut pair)).await;
+    pair.stop().await;
+}
+
+async fn delay_a_request(pair: &mut Pair) {
+    let (delayed, _) = pair.forward(&Arc::new(Semaphore::new(1))).await;
+    let nodes = &pair.nodes;
     // The old leader names the new one, as soon as it knows it.
     let names_first = |refusal| matches!(refusal, Err(RequestError::NotLeader(NotLeader { leader: Some(hint), .. })) if hint.node == NodeId(1));
-    elect(&nodes, NodeId(1)).await;
+    elect(nodes, NodeId(1)).await;
     while !names_first(nodes[1].check_term(&try_lock("a"), delayed.term)) {
         tokio::task::yield_now().await;
-        elect(&nodes, NodeId(1)).await;
+        elect(nodes, NodeId(1)).await;
     }
-    elect(&nodes, NodeId(2)).await;
+    elect(nodes, NodeId(2)).await;
     assert!(nodes[1].check_term(&try_lock("a"), delayed.term).is_err());
-    for node in running {
-        node.stop().await;
-    }
 }
