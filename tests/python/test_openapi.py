@@ -1,6 +1,7 @@
 """The fuzzer schemathesis compares the replies of a follower with /openapi.json."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -28,6 +29,21 @@ OPTIONS = [
 def test_the_description_is_valid(follower):
     """Symptom: generators of clients refused it, because some responses had no description."""
     schemathesis.openapi.from_dict(follower.get("/openapi.json").json()).validate()
+
+
+def test_generated_clients_get_tokens_of_64_bits(follower):
+    """Symptom: Go and Java used 32 bits for the format u-int64, and could not read a grant after a restore."""
+    reply = follower.get("/openapi.json")
+    assert set(re.findall(r'"format":"([^"]*)"', reply.text)) == {"int32", "int64"}
+    schemas = [schema.get("properties", {}) for schema in reply.json()["components"]["schemas"].values()]
+    assert {fields["fencing_token"]["format"] for fields in schemas if "fencing_token" in fields} == {"int64"}
+
+
+def test_the_resource_comes_before_the_owner(follower):
+    """Symptom: Go got `NewLock(owner, resource, ..)`. With swapped arguments, each worker got a lock of its own."""
+    schemas = follower.get("/openapi.json").json()["components"]["schemas"]
+    for body in "Lock", "Extend", "SetInfo", "Unlock":
+        assert list(schemas[body]["properties"])[:2] == ["resource", "owner"]
 
 
 def test_each_call_says_which_error_may_have_taken_effect(follower):

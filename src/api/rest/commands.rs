@@ -1,7 +1,7 @@
 //! The REST calls that change locks. Each body becomes the request of the gRPC service, and is validated like that.
 //!
-//! utoipa accepts only literals as limits; a test compares them with [`crate::limits`]. The maximum of a `u64` is
-//! written out because JSON Schema has no such type.
+//! utoipa accepts only literals as limits; a test compares them with [`crate::limits`]. A `u64` is described as
+//! `int64`: generators of clients use 32 bits for each format that they do not know.
 
 use std::time::Duration;
 
@@ -33,7 +33,6 @@ pub struct Lock {
     ttl_ms: u64,
     /// How long to wait in line if the lock is busy, in milliseconds. A caller that disconnects leaves the line.
     #[serde(default, deserialize_with = "whole_ms")]
-    #[schema(maximum = 18_446_744_073_709_551_615_u64)]
     wait_ms: u64,
     /// How many owners may hold the lock at the same time: 1 by default, and 1024 for readers that share it.
     #[serde(default)]
@@ -49,7 +48,6 @@ pub struct Lock {
     lock_delay_ms: u32,
     /// A random number that distinguishes several acquisitions of one owner. Use the same number in a retry.
     #[serde(default)]
-    #[schema(maximum = 18_446_744_073_709_551_615_u64)]
     acquisition: u64,
 }
 
@@ -128,11 +126,9 @@ pub struct Extend {
     ttl_ms: u64,
     /// Identifies the hold, so that a delayed call cannot affect a later one. Default: any hold of the owner.
     #[serde(default)]
-    #[schema(maximum = 18_446_744_073_709_551_615_u64)]
     fencing_token: u64,
     /// Identifies the hold if its token is not known.
     #[serde(default)]
-    #[schema(maximum = 18_446_744_073_709_551_615_u64)]
     acquisition: u64,
     /// The owner has finished, and keeps the lock closed for exactly this lease. Only then may the lease become
     /// shorter.
@@ -189,7 +185,6 @@ pub struct SetInfo {
     /// As in the call that has taken the lock.
     #[schema(min_length = 1, max_length = 256)]
     owner: String,
-    #[schema(maximum = 18_446_744_073_709_551_615_u64)]
     fencing_token: u64,
     #[schema(max_length = 4096)]
     info: String,
@@ -225,7 +220,6 @@ struct Hold {
     /// The name of the lock.
     #[schema(min_length = 1, max_length = 1024, example = "orders/42")]
     resource: String,
-    #[schema(maximum = 18_446_744_073_709_551_615_u64)]
     fencing_token: u64,
 }
 
@@ -274,11 +268,9 @@ pub struct Unlock {
     owner: String,
     /// Identifies the hold, so that a delayed call cannot affect a later one. Default: any hold of the owner.
     #[serde(default)]
-    #[schema(maximum = 18_446_744_073_709_551_615_u64)]
     fencing_token: u64,
     /// Identifies the hold if its token is not known.
     #[serde(default)]
-    #[schema(maximum = 18_446_744_073_709_551_615_u64)]
     acquisition: u64,
 }
 
@@ -314,7 +306,6 @@ pub struct ForceRelease {
     #[schema(min_length = 1, max_length = 1024, example = "orders/42")]
     resource: String,
     /// The hold to end. So a later hold is never ended by mistake.
-    #[schema(maximum = 18_446_744_073_709_551_615_u64)]
     fencing_token: u64,
     /// The lock opens at once, also if its owner has set a lock delay.
     #[serde(default)]

@@ -95,7 +95,6 @@ pub fn router() -> Router {
         .components
         .get_or_insert_default()
         .add_security_scheme("token", token);
-    let description = serde_json::to_value(description).expect("the description is JSON");
     let description = Arc::new(description);
     router
         .route("/v1/terraform/{*resource}", any(terraform::answer))
