@@ -555,3 +555,4 @@ def test_the_command_list_waits_for_a_node_that_restarts(tmp_path, name, threads
 
 def test_try_lock_explains_an_owner_that_names_no_open_session(follower, name):
     assert "no such session" in kapu("try-lock", name, "--owner=.session/0/x", "--endpoints", follower.address, code=1)
+    assert "no such session" in lock(follower, name, ".session/0/x").json()["detail"]

@@ -107,7 +107,8 @@ pub async fn lock(Extension(entrance): Node, Json(body): Json<Lock>) -> Result<R
             waited_ms,
             slot,
         }),
-        other => Err(other),
+        Outcome::LockDoesNotExist => Err(Problem::new(Kind::NotHeld, ClientError::NoSession(wanted.owner))),
+        other => Err(other.into()),
     }))
 }
 
