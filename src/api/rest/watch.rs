@@ -1,6 +1,7 @@
 //! The events of locks as server-sent events.
 
 use std::convert::Infallible;
+use std::time::Duration;
 
 use axum::extract::Extension;
 use axum::response::IntoResponse;
@@ -18,6 +19,9 @@ use crate::client::{ClientError, Watch, WatchTarget};
 use crate::limits::{WATCH_WEIGHT_MIN, WATCHED_PARTITIONS_MAX};
 use crate::lock;
 use crate::types::{Resource, check_prefix};
+
+/// After this time without an event, the stream gets a comment.
+const COMMENT_INTERVAL: Duration = Duration::from_secs(15);
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -66,7 +70,8 @@ pub struct LockEvent {
 ///
 /// The first event has the name `started`: list the locks after it, if you need their present state. The data of each
 /// event without a name is a `LockEvent`. After `compacted`, some events are missing: list the locks again. After
-/// `failed`, the stream ends: continue with the last id. The data of these two is a `Problem`.
+/// `failed`, the stream ends: continue with the last id. The data of these two is a `Problem`. An idle stream gets a
+/// comment every 15 s.
 #[utoipa::path(get, path = "/v1/watch", params(Selection), responses((status = OK, content_type = "text/event-stream")))]
 pub async fn watch(
     Extension(entrance): Node,
@@ -97,7 +102,7 @@ pub async fn watch(
         let _permit = &permit;
         Ok::<_, Infallible>(event)
     });
-    Ok(Sse::new(events).keep_alive(KeepAlive::default()))
+    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(COMMENT_INTERVAL)))
 }
 
 /// How much of [`WATCHED_PARTITIONS_MAX`] a watch uses.
