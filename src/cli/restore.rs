@@ -14,6 +14,7 @@ use crate::cli::output::{Output, note};
 use crate::cli::rivals::OldCluster;
 use crate::cli::{duration, seams};
 use crate::clock::{Clock as _, SystemClock, millis};
+use crate::config::LogEngine;
 use crate::limits;
 use crate::lock::Restoration;
 use crate::network::GrpcNetwork;
@@ -51,6 +52,9 @@ pub struct RestoreArgs {
     /// The number of partitions of the new cluster [default: as in the backup]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::PARTITIONS_MAX)))]
     partitions: Option<u32>,
+    /// How this node stores its log, as for `kapu serve` [default: ring]
+    #[arg(long, env = "KAPU_LOG_ENGINE", value_name = "NAME")]
+    log_engine: Option<LogEngine>,
     /// How long the new cluster grants no locks after its start: your longest lease plus lock delay
     #[arg(long, value_name = "TIME", required_unless_present = "check", value_parser = duration::parse, allow_hyphen_values = true)]
     pause: Option<Duration>,
@@ -98,6 +102,7 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
         let state = InitialState {
             old,
             is_successor,
+            log_engine: args.log_engine.unwrap_or_default(),
             log_time: Restoration::START,
             rows,
         };

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::recovery::rewrite;
-use crate::config::{PEER_ADDRESS_DEFAULT, PRIORITY_DEFAULT};
+use crate::config::{LogEngine, PEER_ADDRESS_DEFAULT, PRIORITY_DEFAULT};
 use crate::env::Env;
 use crate::limits;
 use crate::map::{ClusterMap, MapCommand, MapNode};
@@ -22,6 +22,8 @@ pub struct InitialState {
     pub old: NodeStatus,
     /// Whether the clients of the old cluster continue with the new one.
     pub is_successor: bool,
+    /// The log engine of the first node.
+    pub log_engine: LogEngine,
     /// The log time of the rows.
     pub log_time: LogTime,
     /// The keys and values of each partition.
@@ -47,6 +49,7 @@ pub async fn restore(env: &Env, mut restored: InitialState) -> Result<ClusterId,
         partitions: u32::try_from(restored.rows.len()).expect("at most PARTITIONS_MAX"),
     };
     storage::admit(env, &home)?;
+    storage::choose_log_engine(env, restored.log_engine)?;
     let map = first_map(&home, &restored);
     restored.rows.push(encode_rows(&map, &[]));
     let mark = StateMark {

@@ -36,7 +36,9 @@ use bytes::Bytes;
 pub use self::log::LastCommit;
 pub use self::memory_disk::MemoryDisk;
 pub(crate) use self::open::fit_log;
-pub use self::open::{Home, Identity, Opened, Options, Purpose, admit, file_names, home, open, open_with, prepare};
+pub use self::open::{
+    Home, Identity, Opened, Options, Purpose, admit, choose_log_engine, file_names, home, open, open_with, prepare,
+};
 pub use self::origin::{Founded, Origin};
 pub use self::recovery::{
     begin_recovery, end_recovery, is_recovering, is_refused_by_any_peer, remember_first_token, stored_first_token,

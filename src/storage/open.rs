@@ -162,6 +162,14 @@ pub fn home(env: &Env) -> Result<Option<Home>, StorageError> {
     }
 }
 
+/// Sets the log engine of a new data directory, before its first start.
+///
+/// # Errors
+/// As [`open`], and [`StorageError::Mismatch`] if the directory has another engine.
+pub fn choose_log_engine(env: &Env, engine: LogEngine) -> Result<(), StorageError> {
+    change_meta(env, |meta| meta.log_engine(Some(engine)).map(drop))
+}
+
 /// Assigns the data directory of `env` to a node that a running cluster has admitted. Idempotent.
 ///
 /// # Errors

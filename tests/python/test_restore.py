@@ -215,3 +215,12 @@ def test_a_rehearsal_has_another_name(tmp_path):
         kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "1", "--rehearsal")
         cluster.heal()
         assert node.status()["cluster"] == "rehearsal"
+
+
+def test_a_restored_node_can_keep_its_log_engine(tmp_path):
+    """Symptom: a restore ignored the engine, and the node then refused to start with its old settings."""
+    with Cluster(tmp_path, ["--log-engine", "redb"]) as cluster:
+        node, file = back_up_and_lose_the_disk(cluster)
+        kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "1", KAPU_LOG_ENGINE="redb")
+        cluster.heal()
+        assert node.holder("a")["owner"] == "x"
