@@ -28,6 +28,23 @@ pub fn needed_nodes(view: &ClusterView) -> Option<String> {
     ))
 }
 
+/// Names nodes that give clients the same address. All but one of them look as if they were down.
+pub fn shared_address(view: &ClusterView) -> Option<String> {
+    let mut by_address: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for info in view
+        .members()
+        .filter(|info| !info.client_address.is_empty() && !info.is_drained())
+    {
+        by_address.entry(&info.client_address).or_default().push(info.node);
+    }
+    let (address, nodes) = by_address.into_iter().find(|(_, nodes)| nodes.len() > 1)?;
+    Some(format!(
+        "nodes {} have the same client address, {address}, so they may run although they are shown as down. Give each node its own \
+         address with --listen or --advertise. If one has replaced another, remove the old one",
+        list_nodes(&nodes)
+    ))
+}
+
 /// The most urgent warning about where the replicas are. A cluster of one node gets none.
 pub fn about_placement(view: &ClusterView) -> Option<String> {
     let few_voters = few_voters(view).filter(|_| view.members().count() > 1);

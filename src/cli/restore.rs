@@ -125,14 +125,11 @@ async fn check_old_cluster(old: &NodeStatus, data_dir: &Path, credentials: Crede
         name: &old.cluster,
         id: old.cluster_id,
         predecessors: &old.predecessors,
-        nodes: old
-            .nodes
-            .iter()
-            .map(|info| match info.client_address.is_empty() {
-                true => (info.node, KnownAddress::Peer(info.peer_address.clone())),
-                false => (info.node, KnownAddress::Client(info.client_address.clone())),
-            })
-            .collect(),
+        nodes: KnownAddress::of_all(
+            old.nodes
+                .iter()
+                .map(|info| (info.node, &info.client_address, &info.peer_address)),
+        ),
         data_dir,
         advice: "Both clusters would grant the same locks. Stop all old nodes, or give --rehearsal for a test",
     };

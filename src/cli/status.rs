@@ -56,6 +56,7 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
     let mut warnings = node_warnings(&view);
     warnings.extend(view.statuses().find_map(|status| status.pause_warning()));
     warnings.extend(advice::unreached_nodes(&view));
+    warnings.extend(advice::shared_address(&view));
     warnings.extend(lagging);
     warnings
         .iter()

@@ -24,6 +24,38 @@ pub enum KnownAddress {
     Client(String),
     /// Its peer address. In the first moments of a cluster, the client addresses of the founders are not stored yet.
     Peer(String),
+    /// Another node has the same client address, so only the peer address is sure to lead to this one.
+    Shared {
+        /// Its client address.
+        client: String,
+        /// Its peer address.
+        peer: String,
+    },
+}
+
+impl KnownAddress {
+    /// Where to look for each of `nodes`, which have a client address and a peer address. The first may be empty.
+    pub fn of_all<'a>(nodes: impl Iterator<Item = (NodeId, &'a String, &'a String)> + Clone) -> BTreeMap<NodeId, Self> {
+        let is_shared = |address: &String| nodes.clone().filter(|(_, client, _)| *client == address).count() > 1;
+        let choose = |(node, client, peer): (NodeId, &String, &String)| {
+            let address = match (client.clone(), peer.clone()) {
+                (client, peer) if client.is_empty() => Self::Peer(peer),
+                (client, peer) if is_shared(&client) => Self::Shared { client, peer },
+                (client, _) => Self::Client(client),
+            };
+            (node, address)
+        };
+        nodes.clone().map(choose).collect()
+    }
+
+    /// All addresses at which to look.
+    #[must_use]
+    pub fn all(&self) -> Vec<String> {
+        match self.clone() {
+            Self::Client(address) | Self::Peer(address) => vec![address],
+            Self::Shared { client, peer } => vec![client, peer],
+        }
+    }
 }
 
 /// What a data directory says about its cluster. The cluster may have changed since then.
@@ -49,11 +81,10 @@ impl StoredCluster {
         for (id, member) in members.members() {
             others.insert(*id, KnownAddress::Peer(member.address.clone()));
         }
-        for (id, node) in map.nodes {
-            if !node.client_address.is_empty() {
-                others.insert(id, KnownAddress::Client(node.client_address));
-            }
-        }
+        let announced = map.nodes.iter().filter(|(_, node)| !node.client_address.is_empty());
+        others.extend(KnownAddress::of_all(
+            announced.map(|(id, node)| (*id, &node.client_address, &node.peer_address)),
+        ));
         others.remove(&own);
         Ok(Self {
             is_member: !has_left && members.standing(own).is_some(),

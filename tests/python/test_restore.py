@@ -224,3 +224,19 @@ def test_a_restored_node_can_keep_its_log_engine(tmp_path):
         kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "1", KAPU_LOG_ENGINE="redb")
         cluster.heal()
         assert node.holder("a")["owner"] == "x"
+
+
+def test_a_copied_client_address_does_not_hide_the_nodes_that_run(tmp_path):
+    """Symptom: a recovery checked only its own address, and two clusters granted the same lock."""
+    copied = ["--advertise", free_address()]
+    with Cluster(tmp_path, copied, copied, copied, partitions=1) as cluster:
+        first, file = cluster.nodes[0], tmp_path / "backup"
+        poll(lambda: "kapu_feature_level 2" in first.get("/metrics").text)
+        poll(lambda: all(node["address"] for node in first.status()["nodes"]))
+        status = kapu("status", "--check", "--endpoints", ",".join(cluster.addresses), code=1)
+        assert f"nodes 1, 2, 3 have the same client address, {copied[1]}" in status
+        kapu("backup", file, "--endpoints", first.address)
+        first.process.terminate()
+        first.process.wait()
+        assert "a node runs at" in kapu("recover", "--yes", "--data-dir", tmp_path / "1", code=1)
+        assert "a node runs at" in kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "new", code=1)

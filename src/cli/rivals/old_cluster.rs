@@ -37,17 +37,16 @@ pub struct OldCluster<'a> {
 impl OldCluster<'_> {
     /// After a first recovery, only the file has the addresses of the lost nodes.
     fn addresses(&self) -> BTreeSet<String> {
-        let nodes = self.nodes.values();
-        let known = nodes.map(|(KnownAddress::Client(address) | KnownAddress::Peer(address))| address);
-        known.cloned().chain(remembered(self.data_dir).into_keys()).collect()
+        let known = self.nodes.values().flat_map(KnownAddress::all);
+        known.chain(remembered(self.data_dir).into_keys()).collect()
     }
 
     /// Checks that no rival runs at the addresses of its nodes.
     pub async fn check_stopped(&self, credentials: Credentials) -> Result<(), Failure> {
         for (node, address) in &self.nodes {
-            if let KnownAddress::Peer(address) = address {
+            if let KnownAddress::Peer(peer) | KnownAddress::Shared { peer, .. } = address {
                 note(format_args!(
-                    "WARNING: only the peer address of node {node} is known, {address}. If that node runs without it, kapu cannot find it, and two \
+                    "WARNING: only the peer address of node {node} is known, {peer}. If that node runs without it, kapu cannot find it, and two \
                      clusters may grant the same locks. With TLS, that address replies only if you give the --tls-dir of a node"
                 ));
             }
