@@ -282,7 +282,7 @@ impl Page {
         let warn = |row: &NodeRow, clock: &ClockRow| {
             format!(
                 "warning: the wall clock of node {} is {} ms ahead of the clock of node {}; the limit is {} ms. One of the two clocks is wrong. \
-                 Leases do not depend on wall clocks, but the times in this output do.\n",
+                 If the first one was corrected, restart its node. Leases do not depend on wall clocks, but the times in this output do.\n",
                 clock.node,
                 clock.by_ms,
                 number(row.node),
@@ -435,7 +435,7 @@ PARTITION  NODE  ROLE      LEADER  TERM  LAST  COMMIT  APPLIED  DURABLE  APPLIED
 system     2     leader    2       3     9     8       7        9        2026-11-26T10:00:00.123Z+7
 
 warning: the wall clock of node 3 is 3600000 ms ahead of the clock of node 1; the limit is 1000 ms. One of the two clocks is wrong. \
-Leases do not depend on wall clocks, but the times in this output do.
+If the first one was corrected, restart its node. Leases do not depend on wall clocks, but the times in this output do.
 ";
         assert_eq!(page().text(), expected);
     }

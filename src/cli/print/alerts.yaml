@@ -171,7 +171,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "The clock of node {{ $labels.peer }} of {{ $labels.job }} is ahead of another one."
-          description: "Leases are not affected, but the times in logs are. Check the time service on all nodes."
+          description: "Leases are not affected, but the times in logs are. Check the time service on all nodes. Restart a node after its clock was set back."
 
       - alert: KapuUpgradeUnfinished
         expr: max by (job) (kapu_supported_feature_level) > min by (job) (kapu_feature_level)
