@@ -17,6 +17,7 @@ const HEADER: usize = 32;
 /// The first bytes of the header. The last bit of the fourth one varies.
 const MAGIC: [u8; 3] = [0x37, 0x7f, 0x06];
 const PAGE_SIZE: Range<usize> = 8..12;
+const PAGE_MAX: usize = 64 * 1024;
 const HEADER_SALT: Range<usize> = 16..24;
 const HEADER_SUMMED: Range<usize> = 0..24;
 const HEADER_CHECKSUM: Range<usize> = 24..32;
@@ -33,32 +34,50 @@ const FRAME_CHECKSUM: Range<usize> = 16..24;
 /// Checks that `SQLite` will drop no commit that was complete. Only the receipt can show that for the last one.
 pub(super) fn check(disk: &dyn Disk) -> Result<(), StorageError> {
     let file = NamedFile::open(disk, WAL_FILE)?;
-    let mut bytes = vec![0; usize::try_from(file.len()?).expect("the file fits into memory")];
-    file.read(0, &mut bytes)?;
-    find_damage(&bytes).map_or(Ok(()), |reason| Err(file.corrupt(reason).of_last_commits()))
+    find_damage(&file)?.map_or(Ok(()), |reason| Err(file.corrupt(reason).of_last_commits()))
 }
 
-fn find_damage(bytes: &[u8]) -> Option<String> {
-    let (header, frames) = bytes.split_at_checked(HEADER)?;
-    let mut checksum = Checksum::new(header);
-    // A header of zeros would pass the checksum.
-    if !header.starts_with(&MAGIC) || !checksum.add(&header[HEADER_SUMMED]).is(&header[HEADER_CHECKSUM]) {
-        // The header is durable before the first frame is written.
-        let has_frames = frames.iter().any(|byte| *byte != 0);
-        return has_frames.then(|| "its header is damaged".to_owned());
+/// Reads the file in parts: another program that has read the database may have let it grow to any size.
+fn find_damage(file: &NamedFile) -> Result<Option<String>, StorageError> {
+    let (length, mut header) = (file.len()?, [0; HEADER]);
+    if length < HEADER as u64 {
+        return Ok(None);
     }
+    file.read(0, &mut header)?;
+    let mut checksum = Checksum::new(&header);
     let page = u32::from_be_bytes(word(&header[PAGE_SIZE])) as usize;
-    let frames = frames.chunks_exact(FRAME_HEADER + page);
-    let has_salt = |frame: &[u8]| frame[FRAME_SALT] == header[HEADER_SALT];
-    let valid = frames.clone().take_while(|frame| {
+    // A header of zeros would pass the checksum.
+    let is_intact = header.starts_with(&MAGIC) && checksum.add(&header[HEADER_SUMMED]).is(&header[HEADER_CHECKSUM]);
+    if !is_intact || page > PAGE_MAX {
+        // The header is durable before the first frame is written.
+        let mut has_frames = false;
+        each_part(file, PAGE_MAX, |part| has_frames |= part.iter().any(|byte| *byte != 0))?;
+        return Ok(has_frames.then(|| "its header is damaged".to_owned()));
+    }
+    let (mut valid, mut dropped_commits, mut is_dropped) = (0, 0, false);
+    each_part(file, FRAME_HEADER + page, |frame| {
+        if frame.len() < FRAME_HEADER + page {
+            return;
+        }
+        let has_salt = frame[FRAME_SALT] == header[HEADER_SALT];
         let checksum = checksum.add(&frame[FRAME_SUMMED]).add(&frame[FRAME_HEADER..]);
-        has_salt(frame) && checksum.is(&frame[FRAME_CHECKSUM])
-    });
-    let valid = valid.count();
-    let is_commit = |frame: &&[u8]| has_salt(frame) && frame[PAGES_AFTER_COMMIT] != [0; 4];
+        is_dropped |= !has_salt || !checksum.is(&frame[FRAME_CHECKSUM]);
+        valid += u64::from(!is_dropped);
+        dropped_commits += u64::from(is_dropped && has_salt && frame[PAGES_AFTER_COMMIT] != [0; 4]);
+    })?;
     // One commit may have been interrupted. A second one proves that the first was complete.
-    let dropped_commits = frames.skip(valid).filter(is_commit).count();
-    (dropped_commits > 1).then(|| format!("it is damaged after frame {valid}"))
+    Ok((dropped_commits > 1).then(|| format!("it is damaged after frame {valid}")))
+}
+
+/// Visits the bytes after the header. The last part may be shorter than `size`.
+fn each_part(file: &NamedFile, size: usize, mut visit: impl FnMut(&[u8])) -> Result<(), StorageError> {
+    let (length, mut part) = (file.len()?, vec![0; size]);
+    for offset in (HEADER as u64..length).step_by(size) {
+        part.truncate(usize::try_from(length - offset).unwrap_or(size));
+        file.read(offset, &mut part)?;
+        visit(&part);
+    }
+    Ok(())
 }
 
 /// The checksum of the header and of all frames so far.
