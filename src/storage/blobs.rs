@@ -48,13 +48,14 @@ impl LogEngine {
         self,
         disk: &dyn Disk,
         storage_id: StorageId,
+        #[cfg_attr(not(feature = "sqlite"), expect(unused_variables, reason = "only SQLite needs it"))] is_new: bool,
         first: Place,
     ) -> Result<Box<dyn Blobs>, StorageError> {
         Ok(match self {
             Self::Ring => Box::new(Ring::open(NamedFile::open(disk, self.file())?, storage_id, first)?),
             Self::Redb => Box::new(RedbBlobs::open(disk, storage_id, first.seq)?),
             #[cfg(feature = "sqlite")]
-            Self::Sqlite => Box::new(super::sqlite::SqliteBlobs::open(disk, storage_id, first.seq)?),
+            Self::Sqlite => Box::new(super::sqlite::SqliteBlobs::open(disk, storage_id, is_new, first.seq)?),
             #[cfg(not(feature = "sqlite"))]
             Self::Sqlite => {
                 let directory = disk.location();

@@ -16,12 +16,16 @@ use super::blobs::Blobs;
 use super::named_file::NamedFile;
 use super::sqlite_wal::WAL_FILE;
 use super::{StorageError, lock};
+use crate::clock::SystemClock;
 use crate::config::LogEngine;
 use crate::env::Disk;
 use crate::types::StorageId;
+use crate::warning::RareWarning;
 
 /// The log of `SQLite` is copied to the main file when it has grown by this number of bytes.
 const CHECKPOINT_BYTES: usize = 4 * 1024 * 1024;
+/// That log is larger only while a reader blocks the copy.
+const WAL_BYTES_KEPT: usize = 4 * CHECKPOINT_BYTES;
 /// A transaction writes whole pages: those of the blob, and the path to it in the tree.
 const PAGE: usize = 4096;
 const PATH_PAGES: usize = 2;
@@ -40,6 +44,7 @@ pub struct SqliteBlobs {
     /// Reads do not wait for a write.
     reader: Mutex<Connection>,
     state: Mutex<State>,
+    blocked: RareWarning,
 }
 
 #[derive(Clone, Debug)]
@@ -52,11 +57,12 @@ struct State {
 }
 
 impl SqliteBlobs {
-    /// Opens the database. The blob `first` is the first one that is still needed.
+    /// Opens the database, or creates it if the data directory `is_new`. The blob `first` is the first one that is
+    /// still needed.
     ///
     /// # Errors
     /// [`StorageError`], also if a blob is missing, or if the file belongs to another data directory.
-    pub fn open(disk: &dyn Disk, storage_id: StorageId, first: u64) -> Result<Self, StorageError> {
+    pub fn open(disk: &dyn Disk, storage_id: StorageId, is_new: bool, first: u64) -> Result<Self, StorageError> {
         let name = LogEngine::Sqlite.file();
         let file = format!("{}/{name}", disk.location());
         let Some(directory) = disk.directory() else {
@@ -65,10 +71,10 @@ impl SqliteBlobs {
         };
         let path = directory.join(name);
         let has_wal = NamedFile::open(disk, WAL_FILE)?.len()? > 0;
-        // SQLite would create a new database, and delete the log.
+        // SQLite would create a new database with a new log. That log would damage the right file when it is put back.
         let is_missing = |error: std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
-        if has_wal && path.metadata().map_or_else(is_missing, |file| file.len() == 0) {
-            let reason = format!("it is missing or empty, but {WAL_FILE} was written before");
+        if (has_wal || !is_new) && path.metadata().map_or_else(is_missing, |file| file.len() == 0) {
+            let reason = "it is missing or empty, but it was written before".to_owned();
             return Err(StorageError::Corrupt { file, reason });
         }
         let opened = connect(&path).and_then(|writer| {
@@ -98,11 +104,26 @@ impl SqliteBlobs {
                 seqs,
                 logged: 0,
             }),
+            blocked: RareWarning::default(),
         })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
+    }
+
+    /// Copies the log to the main file, as far as no reader needs it.
+    fn checkpoint(&self, writer: &Connection) -> rusqlite::Result<()> {
+        let pages_left = writer.query_row("PRAGMA wal_checkpoint(PASSIVE)", (), |row| {
+            Ok(row.get::<_, i64>(1)? - row.get::<_, i64>(2)?)
+        })?;
+        if pages_left > number((WAL_BYTES_KEPT / PAGE) as u64) {
+            let message = format_args!(
+                "{WAL_FILE} grows until the disk is full, because another program reads the database. End that program, for example sqlite3"
+            );
+            self.blocked.warn(&SystemClock, message);
+        }
+        Ok(())
     }
 
     fn write(
@@ -117,7 +138,7 @@ impl SqliteBlobs {
     ) -> rusqlite::Result<()> {
         let mut writer = lock(&self.writer);
         if *logged > CHECKPOINT_BYTES {
-            writer.query_row("PRAGMA wal_checkpoint(PASSIVE)", (), |_| Ok(()))?;
+            self.checkpoint(&writer)?;
         }
         let transaction = writer.transaction()?;
         if *stored_from < seqs.start {
@@ -197,7 +218,7 @@ fn connect(path: &Path) -> rusqlite::Result<Connection> {
     connection.pragma_update(None, "synchronous", "FULL")?;
     connection.pragma_update(None, "wal_autocheckpoint", 0)?;
     // The `-wal` file grows while another program reads the database. This limit lets it shrink afterwards.
-    connection.pragma_update(None, "journal_size_limit", number(4 * CHECKPOINT_BYTES as u64))?;
+    connection.pragma_update(None, "journal_size_limit", number(WAL_BYTES_KEPT as u64))?;
     Ok(connection)
 }
 
@@ -236,7 +257,11 @@ fn from_sqlite(file: &str, error: &rusqlite::Error) -> StorageError {
     let (file, reason) = (file.to_owned(), error.to_string());
     match error.sqlite_error_code() {
         Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => StorageError::Corrupt { file, reason },
-        Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => StorageError::InUse { file },
+        // Another node would have failed at the lock of `log.redb`.
+        Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => {
+            let reason = format!("{reason}; end the other program that has opened it, for example sqlite3");
+            StorageError::Io { file, reason }
+        }
         _ => StorageError::Io { file, reason },
     }
 }

@@ -339,6 +339,26 @@ fn the_receipt_is_needed_after_a_crash_and_can_be_put_back() {
     }
 }
 
+/// Symptom: the start without the database created a `-wal` file, with which the right database was refused, too.
+#[test]
+fn a_database_of_sqlite_can_be_put_back_after_a_start_without_it() {
+    let (mut files, mut database) = (Files::stopped(LogEngine::Sqlite), Vec::new());
+    files.wait_until_closed();
+    // As `sqlite3` does, this moves all commits to the main file.
+    let other = rusqlite::Connection::open(files.directory.path().join("blobs.sqlite")).unwrap();
+    other
+        .query_row("PRAGMA wal_checkpoint(TRUNCATE)", (), |_| Ok(()))
+        .unwrap();
+    drop(other);
+    files.change("blobs.sqlite", |bytes| database = std::mem::take(bytes));
+    assert!(matches!(
+        files.try_open(Purpose::Run),
+        Err(StorageError::Corrupt { .. })
+    ));
+    files.change("blobs.sqlite", |bytes| *bytes = database);
+    drop(files.open());
+}
+
 /// Symptom: after a first start with an engine that does not work there, the directory was called corrupt.
 #[test]
 fn a_first_start_that_failed_can_be_repeated_with_another_engine() {

@@ -81,7 +81,7 @@ impl LogFile {
             position,
         };
         let first = first.map(|row| place(row.value()));
-        let blobs = engine.open(disk, storage_id, first.unwrap_or(Place::FIRST));
+        let blobs = engine.open(disk, storage_id, is_new, first.unwrap_or(Place::FIRST));
         let was_written = match &blobs {
             Ok(blobs) => !blobs.seqs().is_empty(),
             Err(error) => matches!(error, StorageError::Corrupt { .. } | StorageError::Mismatch { .. }),
