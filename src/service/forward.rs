@@ -10,9 +10,11 @@
 //!   result is `Unknown`. Only the client knows whether it may repeat the command.
 //! - An attempt names the term of its leader. Otherwise a delayed attempt could take effect when that node leads again,
 //!   after the client has repeated the command at another leader, and has sent later ones.
+//! - The requests of a stream need permits to wait for a leader. Otherwise those for one partition could fill it.
 
+use std::collections::BTreeMap;
 use std::future::pending;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -39,9 +41,11 @@ const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(80);
 /// How long an attempt still waits for the old leader after the election of a new one.
 const OLD_LEADER_GRACE: Duration = Duration::from_millis(200);
-/// How often an attempt checks whether its partition still has a leader. A leader of a
-/// partition without a replica at this node is forgotten without a notification.
+/// How often an attempt checks whether its partition still has a leader. It must poll: without a replica of the
+/// partition, this node gets no notification when the leader is lost.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a node counts as unreachable after a failed connection. The next attempt to connect ends within this time.
+const UNREACHABLE_FOR: Duration = limits::CONNECT_TIMEOUT.saturating_mul(3);
 /// The timeout of a forwarded administration or status request. Clients wait a little longer.
 const ADMIN_TIMEOUT: Duration = Duration::from_millis(1_500);
 
@@ -61,7 +65,9 @@ struct Inner {
     in_flight: Semaphore,
     waiting: Semaphore,
     watching: Semaphore,
-    unreachable: RareWarning,
+    /// The nodes to which the last attempt could not connect, with the time of that failure.
+    unreachable: Mutex<BTreeMap<NodeId, Duration>>,
+    cannot_forward: RareWarning,
 }
 
 impl Forwarder {
@@ -76,7 +82,8 @@ impl Forwarder {
             in_flight: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
             waiting: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
             watching: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
-            unreachable: RareWarning::default(),
+            unreachable: Mutex::default(),
+            cannot_forward: RareWarning::default(),
         }))
     }
 
@@ -98,7 +105,7 @@ impl Forwarder {
     }
 
     /// The same, but the request needs a permit of `leader_waiters` to wait for a leader that is missing or cannot be
-    /// reached. So such requests cannot fill a stream that also has requests for other partitions.
+    /// reached. Without one, the error is `NotLeader` at once, or `Unknown` if the leader is lost during an attempt.
     pub(crate) async fn request_with_limit(
         &self,
         request: Request,
@@ -177,20 +184,24 @@ impl Forwarder {
         // A node without a cluster could not check the cluster of the request.
         let cluster = self.node().cluster().ok_or_else(|| self.no_leader(partition))?;
         let (mut hint, mut pause, mut asked_in) = (None, PAUSE_MIN, Term(0));
-        let mut waiter = LeaderWaiter {
-            permits: leader_waiters,
-            permit: None,
+        let mut permit = RetryPermit {
+            pool: leader_waiters,
+            taken: None,
         };
         loop {
             let (known, term) = (self.node().leader(partition), self.node().term(partition));
             let route = route((known, term), hint.take(), asked_in);
             asked_in = term;
             if let Some((leader, term)) = route {
+                // If a firewall drops the packets, each attempt takes long to fail.
+                if permit.is_missing() && self.is_unreachable(leader) && !permit.try_take() {
+                    return Err(self.no_leader(partition));
+                }
                 let options = CallOptions { term, ..cluster.into() };
                 let result = tokio::select! {
                     biased;
                     result = self.attempt(leader, options, request, self.left(deadline)) => result,
-                    () = self.must_give_up(partition, &mut waiter) => return Err(LOST),
+                    () = self.wait_for_lost_leader(partition, &mut permit) => return Err(LOST),
                 };
                 match result {
                     Err(RequestError::NotLeader(refusal)) => hint = refusal.leader.map(|leader| leader.node),
@@ -198,8 +209,10 @@ impl Forwarder {
                     result => return result,
                 }
             }
-            let is_first_redirect = hint.is_some() && pause == PAUSE_MIN;
-            if self.left(deadline) <= 2 * pause || !(is_first_redirect || waiter.may_wait()) {
+            // If the first attempt is redirected, the leader has only moved. That needs no permit.
+            let has_moved = hint.is_some() && pause == PAUSE_MIN;
+            let may_retry = has_moved || permit.try_take();
+            if !may_retry || self.left(deadline) <= 2 * pause {
                 return Err(self.no_leader(partition));
             }
             self.0.clock.sleep(pause).await;
@@ -207,15 +220,24 @@ impl Forwarder {
         }
     }
 
-    /// Completes if the partition loses its leader during an attempt, and the request may not wait for another one.
-    async fn must_give_up(&self, partition: PartitionId, waiter: &mut LeaderWaiter<'_>) {
-        while waiter.needs_permit() {
+    /// Completes if the partition loses its leader during an attempt, and the request gets no permit.
+    async fn wait_for_lost_leader(&self, partition: PartitionId, permit: &mut RetryPermit<'_>) {
+        while permit.is_missing() {
             self.0.clock.sleep(LEADER_CHECK_INTERVAL).await;
-            if self.node().leader(partition).is_none() && !waiter.may_wait() {
+            if self.node().leader(partition).is_none() && !permit.try_take() {
                 return;
             }
         }
         pending().await
+    }
+
+    fn is_unreachable(&self, node: NodeId) -> bool {
+        let failed_at = self.unreachable().get(&node).copied();
+        failed_at.is_some_and(|failed_at| self.now() < failed_at + UNREACHABLE_FOR)
+    }
+
+    fn unreachable(&self) -> MutexGuard<'_, BTreeMap<NodeId, Duration>> {
+        self.0.unreachable.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends a request to one node. The error is `NotLeader` if it had no effect, and another node may execute it.
@@ -248,6 +270,10 @@ impl Forwarder {
             result = call => result,
             () = replaced => return Err(LOST),
         };
+        match result {
+            Err(CallError::Unreachable { .. }) => self.unreachable().insert(leader, self.now()),
+            _ => self.unreachable().remove(&leader),
+        };
         result.map_err(|error| match error {
             CallError::Lost { .. } => LOST,
             CallError::QueueFull { .. } => RequestError::Expired,
@@ -257,7 +283,7 @@ impl Forwarder {
                 // Raft uses another connection, which may still work. Then nothing else shows this fault.
                 let reason = error.reason();
                 let message = format_args!("cannot forward requests to node {leader} at {address}: {reason}");
-                self.0.unreachable.warn(&*self.0.clock, message);
+                self.0.cannot_forward.warn(&*self.0.clock, message);
                 self.no_leader(partition)
             }
             CallError::Request(error) => error,
@@ -326,24 +352,24 @@ fn route((known, term): (Option<NodeId>, Term), hint: Option<NodeId>, asked_in: 
     }
 }
 
-/// Decides whether one request may wait for a leader.
-struct LeaderWaiter<'a> {
-    /// `None` if there is no limit.
-    permits: Option<&'a Semaphore>,
-    permit: Option<SemaphorePermit<'a>>,
+/// The permit with which one request may wait for a leader.
+struct RetryPermit<'a> {
+    /// `None` if the request needs no permit.
+    pool: Option<&'a Semaphore>,
+    taken: Option<SemaphorePermit<'a>>,
 }
 
-impl LeaderWaiter<'_> {
-    const fn needs_permit(&self) -> bool {
-        self.permits.is_some() && self.permit.is_none()
+impl RetryPermit<'_> {
+    const fn is_missing(&self) -> bool {
+        self.pool.is_some() && self.taken.is_none()
     }
 
-    /// Takes a permit if the request needs one, and keeps it.
-    fn may_wait(&mut self) -> bool {
-        if self.needs_permit() {
-            self.permit = self.permits.and_then(|permits| permits.try_acquire().ok());
+    /// Takes the permit if it is missing. Returns whether the request may wait.
+    fn try_take(&mut self) -> bool {
+        if self.is_missing() {
+            self.taken = self.pool.and_then(|pool| pool.try_acquire().ok());
         }
-        !self.needs_permit()
+        !self.is_missing()
     }
 }
 

@@ -134,11 +134,14 @@ async fn a_request_needs_a_permit_to_wait_for_a_leader_that_cannot_be_reached() 
         }
     };
     in_time(refused).await;
+    // If a firewall dropped the packets, an attempt would have taken a second.
+    assert!(pair.sent.is_empty(), "the refused request has made no attempt");
     drop(waiting);
     assert_eq!(permits.available_permits(), 1);
     pair.stop().await;
 }
 
+/// A leader that hangs never replies, so requests that were sent to it would fill a batch until their timeout.
 #[tokio::test]
 async fn a_request_without_a_permit_ends_when_its_leader_is_lost() {
     let mut pair = Pair::start(None).await;
