@@ -28,7 +28,7 @@ pub fn needed_nodes(view: &ClusterView) -> Option<String> {
     ))
 }
 
-/// Names nodes that give clients the same address. All but one of them look as if they were down.
+/// Names nodes that give clients the same address. Drained nodes have no clients, so they do not count.
 pub fn shared_address(view: &ClusterView) -> Option<String> {
     let mut by_address: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for info in view
@@ -39,8 +39,8 @@ pub fn shared_address(view: &ClusterView) -> Option<String> {
     }
     let (address, nodes) = by_address.into_iter().find(|(_, nodes)| nodes.len() > 1)?;
     Some(format!(
-        "nodes {} have the same client address, {address}, so they may run although they are shown as down. Give each node its own \
-         address with --listen or --advertise. If one has replaced another, remove the old one",
+        "nodes {} have the same client address, {address}, so clients reach only one of them. Give each node its own address with \
+         --listen or --advertise. If a new node has replaced an old one, remove the old node with `kapu node remove`",
         list_nodes(&nodes)
     ))
 }

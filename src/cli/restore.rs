@@ -18,9 +18,9 @@ use crate::config::LogEngine;
 use crate::limits;
 use crate::lock::Restoration;
 use crate::network::GrpcNetwork;
-use crate::node::{InitialState, KnownAddress, restore};
+use crate::node::{InitialState, KnownAddresses, restore};
 use crate::security::Credentials;
-use crate::status::NodeStatus;
+use crate::status::{NodeInfo, NodeStatus};
 use crate::types::FencingToken;
 use crate::wire::backup::{BackupDecoder, MAGIC};
 use summary::{NewCluster, Summary};
@@ -121,15 +121,15 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
 }
 
 async fn check_old_cluster(old: &NodeStatus, data_dir: &Path, credentials: Credentials) -> Result<(), Failure> {
+    let addresses = |info: &NodeInfo| {
+        let (client, peer) = (info.client_address.clone(), info.peer_address.clone());
+        (info.node, KnownAddresses { client, peer })
+    };
     let old = OldCluster {
         name: &old.cluster,
         id: old.cluster_id,
         predecessors: &old.predecessors,
-        nodes: KnownAddress::of_all(
-            old.nodes
-                .iter()
-                .map(|info| (info.node, &info.client_address, &info.peer_address)),
-        ),
+        nodes: old.nodes.iter().map(addresses).collect(),
         data_dir,
         advice: "Both clusters would grant the same locks. Stop all old nodes, or give --rehearsal for a test",
     };

@@ -19,43 +19,11 @@ use crate::wire::{decode_batch, decode_map_command};
 
 /// Where to look for a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KnownAddress {
-    /// Its client address.
-    Client(String),
-    /// Its peer address. In the first moments of a cluster, the client addresses of the founders are not stored yet.
-    Peer(String),
-    /// Another node has the same client address, so only the peer address is sure to lead to this one.
-    Shared {
-        /// Its client address.
-        client: String,
-        /// Its peer address.
-        peer: String,
-    },
-}
-
-impl KnownAddress {
-    /// Where to look for each of `nodes`, which have a client address and a peer address. The first may be empty.
-    pub fn of_all<'a>(nodes: impl Iterator<Item = (NodeId, &'a String, &'a String)> + Clone) -> BTreeMap<NodeId, Self> {
-        let is_shared = |address: &String| nodes.clone().filter(|(_, client, _)| *client == address).count() > 1;
-        let choose = |(node, client, peer): (NodeId, &String, &String)| {
-            let address = match (client.clone(), peer.clone()) {
-                (client, peer) if client.is_empty() => Self::Peer(peer),
-                (client, peer) if is_shared(&client) => Self::Shared { client, peer },
-                (client, _) => Self::Client(client),
-            };
-            (node, address)
-        };
-        nodes.clone().map(choose).collect()
-    }
-
-    /// All addresses at which to look.
-    #[must_use]
-    pub fn all(&self) -> Vec<String> {
-        match self.clone() {
-            Self::Client(address) | Self::Peer(address) => vec![address],
-            Self::Shared { client, peer } => vec![client, peer],
-        }
-    }
+pub struct KnownAddresses {
+    /// The address for clients. Those of the founders are empty in the first moments of a cluster.
+    pub client: String,
+    /// The address for its peers.
+    pub peer: String,
 }
 
 /// What a data directory says about its cluster. The cluster may have changed since then.
@@ -65,7 +33,7 @@ pub struct StoredCluster {
     /// [`storage::was_removed`].
     pub is_member: bool,
     /// The other nodes.
-    pub others: BTreeMap<NodeId, KnownAddress>,
+    pub others: BTreeMap<NodeId, KnownAddresses>,
     /// The clusters that this cluster was recovered or restored from.
     pub predecessors: Vec<ClusterId>,
 }
@@ -79,12 +47,15 @@ impl StoredCluster {
         let has_left = map.is_founded() && !map.nodes.contains_key(&own);
         let mut others = BTreeMap::new();
         for (id, member) in members.members() {
-            others.insert(*id, KnownAddress::Peer(member.address.clone()));
+            let (client, peer) = (String::new(), member.address.clone());
+            others.insert(*id, KnownAddresses { client, peer });
         }
-        let announced = map.nodes.iter().filter(|(_, node)| !node.client_address.is_empty());
-        others.extend(KnownAddress::of_all(
-            announced.map(|(id, node)| (*id, &node.client_address, &node.peer_address)),
-        ));
+        for (id, node) in map.nodes {
+            if !node.client_address.is_empty() {
+                let (client, peer) = (node.client_address, node.peer_address);
+                others.insert(id, KnownAddresses { client, peer });
+            }
+        }
         others.remove(&own);
         Ok(Self {
             is_member: !has_left && members.standing(own).is_some(),

@@ -15,9 +15,10 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
 use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
+use crate::config::PEER_ADDRESS_DEFAULT;
 use crate::error::CallError;
 use crate::limits::CONNECT_TIMEOUT;
-use crate::node::KnownAddress;
+use crate::node::KnownAddresses;
 use crate::security::Credentials;
 use crate::status::NodeStatus;
 use crate::types::{ClusterId, NodeId};
@@ -27,7 +28,7 @@ pub struct OldCluster<'a> {
     pub name: &'a str,
     pub id: ClusterId,
     pub predecessors: &'a [ClusterId],
-    pub nodes: BTreeMap<NodeId, KnownAddress>,
+    pub nodes: BTreeMap<NodeId, KnownAddresses>,
     /// The data directory of the new cluster.
     pub data_dir: &'a Path,
     /// What to do if one of its nodes runs.
@@ -37,14 +38,17 @@ pub struct OldCluster<'a> {
 impl OldCluster<'_> {
     /// After a first recovery, only the file has the addresses of the lost nodes.
     fn addresses(&self) -> BTreeSet<String> {
-        let known = self.nodes.values().flat_map(KnownAddress::all);
-        known.chain(remembered(self.data_dir).into_keys()).collect()
+        let known = self
+            .nodes
+            .values()
+            .map(|KnownAddresses { client, peer }| if client.is_empty() { peer } else { client });
+        known.cloned().chain(remembered(self.data_dir).into_keys()).collect()
     }
 
     /// Checks that no rival runs at the addresses of its nodes.
     pub async fn check_stopped(&self, credentials: Credentials) -> Result<(), Failure> {
-        for (node, address) in &self.nodes {
-            if let KnownAddress::Peer(peer) | KnownAddress::Shared { peer, .. } = address {
+        for (node, KnownAddresses { client, peer }) in &self.nodes {
+            if client.is_empty() {
                 note(format_args!(
                     "WARNING: only the peer address of node {node} is known, {peer}. If that node runs without it, kapu cannot find it, and two \
                      clusters may grant the same locks. With TLS, that address replies only if you give the --tls-dir of a node"
@@ -61,35 +65,49 @@ impl OldCluster<'_> {
         ));
         // Each request names its own endpoint.
         let client = Client::connect_with(&addresses[..1], credentials).await?;
-        let objections = join_all(addresses.iter().map(|address| self.objection(&client, address))).await;
-        match objections.into_iter().flatten().next() {
-            Some(why) => Err(Failure::new(Exit::No, format_args!("nothing was changed: {why}"))),
-            None => Ok(()),
-        }
+        let silent = self.check_all(&client, &addresses).await?;
+        // A client address may be wrong, for example copied from another node. Raft keeps the peer addresses right.
+        let unseen = self.nodes.values().filter(|node| silent.contains(&node.client));
+        let mut peers = Vec::from_iter(unseen.map(|node| node.peer.clone()));
+        // A node that is alone has this address also without a peer port. Another cluster may listen there.
+        peers.retain(|peer| self.nodes.len() > 1 || peer != PEER_ADDRESS_DEFAULT);
+        self.check_all(&client, &peers).await.map(drop)
     }
 
-    /// The reason to refuse the command, if a rival or a hung process runs at `address`. Warns if DNS fails.
-    async fn objection(&self, client: &Client, address: &str) -> Option<String> {
+    /// Checks that no rival runs at `addresses`. Returns those at which no node replies.
+    async fn check_all(&self, client: &Client, addresses: &[String]) -> Result<Vec<String>, Failure> {
+        let check = async |address: &String| match self.check(client, address).await {
+            Ok(has_replied) => Ok((!has_replied).then(|| address.clone())),
+            Err(why) => Err(Failure::new(Exit::No, format_args!("nothing was changed: {why}"))),
+        };
+        let results = join_all(addresses.iter().map(check)).await;
+        results.into_iter().filter_map(Result::transpose).collect()
+    }
+
+    /// Whether a harmless node replies at `address`. Warns if DNS fails. The error is the reason to refuse the command:
+    /// a rival or a hung process runs there.
+    async fn check(&self, client: &Client, address: &str) -> Result<bool, String> {
         let sockets = resolve_in_time(&SystemClock, address).await.unwrap_or_default();
         let replies: BTreeMap<_, _> = replies(client, address, &sockets).collect().await;
         if let Some(reply) = replies.values().find(|reply| may_be_rival(self.name, reply)) {
-            return Some(self.describe(address, reply));
+            return Err(self.describe(address, reply));
         }
         if sockets.is_empty() {
             note(format_args!(
                 "WARNING: DNS is slow or gives no address for {address}, so kapu cannot check it. {IF_UNCHECKED}"
             ));
         }
+        let has_replied = replies.values().any(Result::is_ok);
         for (endpoint, error) in failed_endpoints(address, replies) {
             if accepts_connections(&endpoint).await {
-                return Some(format!(
+                return Err(format!(
                     "a process at {address} accepts connections, but does not reply as a node ({}). A node that hangs may return, and continue the old cluster. \
                      If it belongs to a cluster that was already recovered or restored, keep that cluster. Otherwise end that process, and run this command again",
                     error.reason()
                 ));
             }
         }
-        None
+        Ok(has_replied)
     }
 
     fn describe(&self, address: &str, reply: &Reply) -> String {
