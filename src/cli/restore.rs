@@ -77,6 +77,7 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
         args.pause.unwrap_or_default(),
     );
     data_dir.map(check_empty).transpose()?;
+    let log_engine = args.log_engine.unwrap_or_default().checked()?;
     let (header, restoration) = args.read()?;
     let mut summary = Summary::of(&header, &restoration);
     let first_token = restoration
@@ -102,7 +103,7 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
         let state = InitialState {
             old,
             is_successor,
-            log_engine: args.log_engine.unwrap_or_default(),
+            log_engine,
             log_time: Restoration::START,
             rows,
         };
