@@ -9,7 +9,7 @@ use crate::clock::Clock;
 const INTERVAL: Duration = Duration::from_secs(60);
 
 /// Rate-limits one kind of warning.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct RareWarning {
     last: Mutex<Option<Duration>>,
 }

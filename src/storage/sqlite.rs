@@ -7,6 +7,7 @@
 
 use std::ops::Range;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
 
 use rusqlite::config::DbConfig;
@@ -16,16 +17,16 @@ use super::blobs::Blobs;
 use super::named_file::NamedFile;
 use super::sqlite_wal::WAL_FILE;
 use super::{StorageError, lock};
-use crate::clock::SystemClock;
 use crate::config::LogEngine;
 use crate::env::Disk;
 use crate::types::StorageId;
-use crate::warning::RareWarning;
 
 /// The log of `SQLite` is copied to the main file when it has grown by this number of bytes.
 const CHECKPOINT_BYTES: usize = 4 * 1024 * 1024;
-/// That log is larger only while a reader blocks the copy.
+/// The `-wal` file shrinks to this size when the log begins again. It does that after a checkpoint, if nobody reads.
 const WAL_BYTES_KEPT: usize = 4 * CHECKPOINT_BYTES;
+/// Above this size of the log, the node warns. Its own reads are too short to let the log grow so far.
+const WAL_BYTES_WARNING: usize = 8 * CHECKPOINT_BYTES;
 /// A transaction writes whole pages: those of the blob, and the path to it in the tree.
 const PAGE: usize = 4096;
 const PATH_PAGES: usize = 2;
@@ -44,7 +45,8 @@ pub struct SqliteBlobs {
     /// Reads do not wait for a write.
     reader: Mutex<Connection>,
     state: Mutex<State>,
-    blocked: RareWarning,
+    /// Whether the log was above [`WAL_BYTES_WARNING`] at the last checkpoint.
+    is_too_long: AtomicBool,
 }
 
 #[derive(Clone, Debug)]
@@ -104,7 +106,7 @@ impl SqliteBlobs {
                 seqs,
                 logged: 0,
             }),
-            blocked: RareWarning::default(),
+            is_too_long: AtomicBool::new(false),
         })
     }
 
@@ -114,14 +116,12 @@ impl SqliteBlobs {
 
     /// Copies the log to the main file, as far as no reader needs it.
     fn checkpoint(&self, writer: &Connection) -> rusqlite::Result<()> {
-        let pages_left = writer.query_row("PRAGMA wal_checkpoint(PASSIVE)", (), |row| {
-            Ok(row.get::<_, i64>(1)? - row.get::<_, i64>(2)?)
-        })?;
-        if pages_left > number((WAL_BYTES_KEPT / PAGE) as u64) {
-            let message = format_args!(
-                "{WAL_FILE} grows until the disk is full, because another program reads the database. End that program, for example sqlite3"
+        let pages: i64 = writer.query_row("PRAGMA wal_checkpoint(PASSIVE)", (), |row| row.get(1))?;
+        let is_too_long = pages > number((WAL_BYTES_WARNING / PAGE) as u64);
+        if !self.is_too_long.swap(is_too_long, Relaxed) && is_too_long {
+            tracing::warn!(
+                "{WAL_FILE} grows, and may fill the disk. Probably another program reads the database, for example sqlite3; end that program"
             );
-            self.blocked.warn(&SystemClock, message);
         }
         Ok(())
     }
@@ -257,7 +257,7 @@ fn from_sqlite(file: &str, error: &rusqlite::Error) -> StorageError {
     let (file, reason) = (file.to_owned(), error.to_string());
     match error.sqlite_error_code() {
         Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => StorageError::Corrupt { file, reason },
-        // Another node would have failed at the lock of `log.redb`.
+        // The other program is not kapu: a second node fails earlier, at the lock of `log.redb`.
         Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => {
             let reason = format!("{reason}; end the other program that has opened it, for example sqlite3");
             StorageError::Io { file, reason }

@@ -17,6 +17,7 @@ const HEADER: usize = 32;
 /// The first bytes of the header. The last bit of the fourth one varies.
 const MAGIC: [u8; 3] = [0x37, 0x7f, 0x06];
 const PAGE_SIZE: Range<usize> = 8..12;
+/// The largest page that `SQLite` allows.
 const PAGE_MAX: usize = 64 * 1024;
 const HEADER_SALT: Range<usize> = 16..24;
 const HEADER_SUMMED: Range<usize> = 0..24;
@@ -54,16 +55,19 @@ fn find_damage(file: &NamedFile) -> Result<Option<String>, StorageError> {
         each_part(file, PAGE_MAX, |part| has_frames |= part.iter().any(|byte| *byte != 0))?;
         return Ok(has_frames.then(|| "its header is damaged".to_owned()));
     }
-    let (mut valid, mut dropped_commits, mut is_dropped) = (0, 0, false);
+    let (mut valid, mut dropped_commits, mut is_valid) = (0_u64, 0_u64, true);
     each_part(file, FRAME_HEADER + page, |frame| {
         if frame.len() < FRAME_HEADER + page {
             return;
         }
         let has_salt = frame[FRAME_SALT] == header[HEADER_SALT];
         let checksum = checksum.add(&frame[FRAME_SUMMED]).add(&frame[FRAME_HEADER..]);
-        is_dropped |= !has_salt || !checksum.is(&frame[FRAME_CHECKSUM]);
-        valid += u64::from(!is_dropped);
-        dropped_commits += u64::from(is_dropped && has_salt && frame[PAGES_AFTER_COMMIT] != [0; 4]);
+        is_valid = is_valid && has_salt && checksum.is(&frame[FRAME_CHECKSUM]);
+        if is_valid {
+            valid += 1;
+        } else if has_salt && frame[PAGES_AFTER_COMMIT] != [0; 4] {
+            dropped_commits += 1;
+        }
     })?;
     // One commit may have been interrupted. A second one proves that the first was complete.
     Ok((dropped_commits > 1).then(|| format!("it is damaged after frame {valid}")))
