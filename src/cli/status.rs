@@ -280,10 +280,10 @@ impl Page {
     /// One line for each clock that is too far ahead.
     fn warnings(&self) -> String {
         let warn = |row: &NodeRow, clock: &ClockRow| {
+            let node = clock.node;
             format!(
-                "warning: the wall clock of node {} is {} ms ahead of the clock of node {}; the limit is {} ms. One of the two clocks is wrong. \
-                 If the first one was corrected, restart its node. Leases do not depend on wall clocks, but the times in this output do.\n",
-                clock.node,
+                "warning: the wall clock of node {node} is {} ms ahead of the clock of node {}; the limit is {} ms. One of the two clocks is wrong. \
+                 If you have set the clock of node {node} back, restart that node. Leases do not depend on wall clocks, but the times in this output do.\n",
                 clock.by_ms,
                 number(row.node),
                 limits::HLC_AHEAD_MS_MAX
@@ -435,7 +435,7 @@ PARTITION  NODE  ROLE      LEADER  TERM  LAST  COMMIT  APPLIED  DURABLE  APPLIED
 system     2     leader    2       3     9     8       7        9        2026-11-26T10:00:00.123Z+7
 
 warning: the wall clock of node 3 is 3600000 ms ahead of the clock of node 1; the limit is 1000 ms. One of the two clocks is wrong. \
-If the first one was corrected, restart its node. Leases do not depend on wall clocks, but the times in this output do.
+If you have set the clock of node 3 back, restart that node. Leases do not depend on wall clocks, but the times in this output do.
 ";
         assert_eq!(page().text(), expected);
     }

@@ -95,6 +95,7 @@ pub fn router() -> Router {
         .components
         .get_or_insert_default()
         .add_security_scheme("token", token);
+    // A `serde_json::Value` would sort the fields. Generated constructors take their arguments in this order.
     let description = Arc::new(description);
     router
         .route("/v1/terraform/{*resource}", any(terraform::answer))
