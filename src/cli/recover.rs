@@ -73,6 +73,7 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
         id: home.cluster_id,
         predecessors: &old_cluster.predecessors,
         nodes: old_cluster.others,
+        recovered: old_cluster.own,
         data_dir: &args.data_dir,
         advice: advice_if_running(was_removed),
     };

@@ -131,6 +131,7 @@ async fn check_old_cluster(old: &NodeStatus, data_dir: &Path, credentials: Crede
         id: old.cluster_id,
         predecessors: &old.predecessors,
         nodes: old.nodes.iter().map(addresses).collect(),
+        recovered: None,
         data_dir,
         advice: "Both clusters would grant the same locks. Stop all old nodes, or give --rehearsal for a test",
     };

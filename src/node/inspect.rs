@@ -32,6 +32,8 @@ pub struct StoredCluster {
     /// Whether the stored map and members contain this node. They still do if it was removed while it was down; see
     /// [`storage::was_removed`].
     pub is_member: bool,
+    /// This node, if the stored map or members contain it.
+    pub own: Option<KnownAddresses>,
     /// The other nodes.
     pub others: BTreeMap<NodeId, KnownAddresses>,
     /// The clusters that this cluster was recovered or restored from.
@@ -56,9 +58,9 @@ impl StoredCluster {
                 others.insert(id, KnownAddresses { client, peer });
             }
         }
-        others.remove(&own);
         Ok(Self {
             is_member: !has_left && members.standing(own).is_some(),
+            own: others.remove(&own),
             others,
             predecessors: map.predecessors,
         })

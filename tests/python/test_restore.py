@@ -240,3 +240,16 @@ def test_a_copied_client_address_does_not_hide_the_nodes_that_run(tmp_path):
         first.process.wait()
         assert "a node runs at" in kapu("recover", "--yes", "--data-dir", tmp_path / "1", code=1)
         assert "a node runs at" in kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "new", code=1)
+        cluster.kill()
+        kapu("recover", "--yes", "--data-dir", tmp_path / "1")
+        remembered = (tmp_path / "1/old-nodes").read_text()
+        assert all(node.peer_address in remembered for node in cluster.nodes[1:]), "they may come back"
+
+
+def test_a_recovery_finds_a_node_whose_client_address_is_wrong(tmp_path):
+    with Cluster(tmp_path, [], ["--advertise", free_address()], partitions=1) as cluster:
+        first, second = cluster.nodes
+        poll(lambda: "kapu_feature_level 2" in first.get("/metrics").text)
+        poll(lambda: all(node["address"] for node in first.status()["nodes"]))
+        first.kill()
+        assert f"a node runs at {second.peer_address}" in kapu("recover", "--yes", "--data-dir", tmp_path / "1", code=1)

@@ -28,7 +28,10 @@ pub struct OldCluster<'a> {
     pub name: &'a str,
     pub id: ClusterId,
     pub predecessors: &'a [ClusterId],
+    /// The nodes that must not run.
     pub nodes: BTreeMap<NodeId, KnownAddresses>,
+    /// The node that a recovery keeps.
+    pub recovered: Option<KnownAddresses>,
     /// The data directory of the new cluster.
     pub data_dir: &'a Path,
     /// What to do if one of its nodes runs.
@@ -36,13 +39,20 @@ pub struct OldCluster<'a> {
 }
 
 impl OldCluster<'_> {
-    /// After a first recovery, only the file has the addresses of the lost nodes.
+    fn members(&self) -> impl Iterator<Item = &KnownAddresses> {
+        self.nodes.values().chain(&self.recovered)
+    }
+
+    /// The client addresses, and the peer address of each node that has no client address of its own.
     fn addresses(&self) -> BTreeSet<String> {
-        let known = self
-            .nodes
-            .values()
-            .map(|KnownAddresses { client, peer }| if client.is_empty() { peer } else { client });
-        known.cloned().chain(remembered(self.data_dir).into_keys()).collect()
+        // After a first recovery, only the file has the addresses of the lost nodes.
+        let mut addresses = BTreeSet::from_iter(remembered(self.data_dir).into_keys());
+        for KnownAddresses { client, peer } in self.nodes.values() {
+            let is_shared = self.members().filter(|node| node.client == *client).count() > 1;
+            addresses.extend((!client.is_empty()).then(|| client.clone()));
+            addresses.extend((client.is_empty() || is_shared).then(|| peer.clone()));
+        }
+        addresses
     }
 
     /// Checks that no rival runs at the addresses of its nodes.
@@ -66,11 +76,14 @@ impl OldCluster<'_> {
         // Each request names its own endpoint.
         let client = Client::connect_with(&addresses[..1], credentials).await?;
         let silent = self.check_all(&client, &addresses).await?;
-        // A client address may be wrong, for example copied from another node. Raft keeps the peer addresses right.
-        let unseen = self.nodes.values().filter(|node| silent.contains(&node.client));
+        // A client address may be wrong, or blocked for this machine. Raft keeps the peer addresses right.
+        let unseen = self
+            .nodes
+            .values()
+            .filter(|node| silent.contains(&node.client) && !addresses.contains(&node.peer));
         let mut peers = Vec::from_iter(unseen.map(|node| node.peer.clone()));
         // A node that is alone has this address also without a peer port. Another cluster may listen there.
-        peers.retain(|peer| self.nodes.len() > 1 || peer != PEER_ADDRESS_DEFAULT);
+        peers.retain(|peer| self.members().count() > 1 || peer != PEER_ADDRESS_DEFAULT);
         self.check_all(&client, &peers).await.map(drop)
     }
 
@@ -116,8 +129,8 @@ impl OldCluster<'_> {
             Err(error) => {
                 return format!(
                     "a node runs at {address}, and its cluster is not known: {}. Its log shows the cluster id; that of the old cluster is {}. If that \
-                     node was already recovered or restored, add this machine to its cluster, with an empty data directory and --join. If not, the old \
-                     cluster may still run. {}",
+                     node was already recovered or restored, add this machine to its cluster, with an empty data directory and --join. If it belongs to an \
+                     unrelated cluster, stop it while this command runs. Otherwise the old cluster may still run. {}",
                     error.reason(),
                     self.id,
                     self.advice
@@ -227,6 +240,7 @@ mod tests {
             id: ClusterId(7),
             predecessors: &[ClusterId(6)],
             nodes: BTreeMap::new(),
+            recovered: None,
             data_dir: Path::new(""),
             advice: "",
         };
