@@ -168,6 +168,7 @@ scripts! {
     a_vote_is_kept_when_stepping_down_in_the_same_term
     a_vote_overtaken_by_a_new_term_is_not_answered
     a_vote_that_was_not_durable_was_never_given
+    a_voter_that_returns_gets_time_to_catch_up_before_a_removal
     a_voter_whose_disk_hangs_does_not_count_for_a_removal
     an_answer_from_before_a_read_does_not_confirm_it
     an_answer_to_an_earlier_read_does_not_confirm_a_later_one

@@ -129,7 +129,9 @@ impl Raft {
         leader.heartbeat_elapsed += 1;
         leader.quorum_elapsed += 1;
         leader.proof.tick();
-        leader.progress.values_mut().for_each(Progress::tick);
+        for progress in leader.progress.values_mut() {
+            progress.tick(election_ticks);
+        }
         let heartbeat = leader.heartbeat_elapsed >= heartbeat_ticks;
         let check = leader.quorum_elapsed >= election_ticks;
         if heartbeat {

@@ -38,6 +38,8 @@ pub struct Progress {
     pub active: bool,
     /// Ticks since the last reply, or since this leader began.
     pub silent_ticks: u32,
+    /// Ticks since it was last silent for an election timeout, or since this leader began.
+    pub live_ticks: u32,
     stalled: bool,
 }
 
@@ -54,13 +56,18 @@ impl Progress {
             round: 0,
             active: false,
             silent_ticks: 0,
+            live_ticks: 0,
             stalled: false,
         }
     }
 
     /// Handles a tick.
-    pub const fn tick(&mut self) {
+    pub const fn tick(&mut self, election_ticks: u32) {
         self.silent_ticks = self.silent_ticks.saturating_add(1);
+        self.live_ticks = match self.silent_ticks > election_ticks {
+            true => 0,
+            false => self.live_ticks.saturating_add(1),
+        };
     }
 
     /// The last entry that is known to be durable at the follower.

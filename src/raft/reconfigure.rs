@@ -225,17 +225,19 @@ impl Raft {
             return Health::Unknown;
         };
         let (timeout, last) = (self.config.election_ticks, self.log.last().index);
-        let (matched, silent_ticks) = match leader.progress.get(&node) {
-            Some(progress) => (progress.matched(), progress.silent_ticks),
-            None => (self.log.durable(), 0),
+        let (matched, silent_ticks, live_ticks) = match leader.progress.get(&node) {
+            Some(progress) => (progress.matched(), progress.silent_ticks, progress.live_ticks),
+            None => (self.log.durable(), 0, u32::MAX),
         };
         let has_stored = matched >= leader.proof.entry;
         let is_recent = leader.proof.age_ticks <= 2 * self.election_timeout.ticks();
         // It still has time to store the proof, or it has stored only one that is too old.
         let is_open = !self.is_proof_valid() || has_stored != is_recent;
+        // The time in which it was down does not count.
+        let has_just_returned = !has_stored && live_ticks <= 2 * self.election_timeout.ticks();
         if silent_ticks > 2 * timeout {
             Health::Silent
-        } else if silent_ticks > timeout / 2 || is_open {
+        } else if silent_ticks > timeout / 2 || is_open || has_just_returned {
             Health::Unknown
         } else if !has_stored || matched.0 + limits::CAUGHT_UP_ENTRIES_MAX < last.0 {
             Health::Behind
