@@ -141,6 +141,7 @@ def test_a_lock_stays_held_when_its_leader_is_killed(locker, cluster, name, part
         ({"durability": "x" * 1000}, 'x"; give the number 0'),
         ({"expiresMs": "x" * 1000}, "the field expiresMs"),
         ({"durability": None}, "durability is null; give the number 0"),
+        ({"durabilty": 1}, '"durabilty" is unknown, and durability is missing'),
         ({"lockId": "eW91"}, "the field owner twice"),
     ],
 )
@@ -167,3 +168,8 @@ def test_the_stream_for_keys_is_unimplemented(follower):
 def test_a_query_string_is_ignored(follower, name):
     body = {"resource": name, "owner": "bWU=", "expiresMs": LONG_MS}
     poll(lambda: follower.post("/v1/locks/try-lock?gateway=1", **body).json()["type"] == kahuna.LOCKED)
+
+
+def test_an_unknown_field_beside_durability_is_ignored(follower, name):
+    body = {"resource": name, "owner": "bWU=", "expiresMs": LONG_MS, "durability": 0, "ofANewerClient": 1}
+    poll(lambda: follower.post("/v1/locks/try-lock", **body).json()["type"] == kahuna.LOCKED)

@@ -15,6 +15,8 @@ use crate::api::rest::{Json, Problem, parse, read, read_headers};
 /// A reason may repeat a value of the request. Only this many of its characters are sent.
 const REASON_CHARS_MAX: usize = 300;
 
+const FIELDS: [&str; 5] = ["resource", "owner", "lockId", "expiresMs", "durability"];
+
 /// The body of a call.
 struct Body(Map<String, Value>);
 
@@ -31,8 +33,7 @@ impl Body {
     /// The value with one of these names. The case of a name does not matter. Otherwise a call with `Durability` would
     /// take the ephemeral lock.
     fn value(&self, names: &[&str]) -> Result<Option<&Value>, Failure> {
-        let is_wanted = |name: &str| names.iter().any(|wanted| wanted.eq_ignore_ascii_case(name));
-        let mut found = self.0.iter().filter(|(name, _)| is_wanted(name));
+        let mut found = self.0.iter().filter(|(name, _)| is_one_of(name, names));
         match (found.next(), found.next()) {
             (first, None) => Ok(first.map(|(_, value)| value)),
             _ => Err(Failure::invalid(format_args!(
@@ -55,10 +56,23 @@ impl Body {
         self.field(names).map(Option::unwrap_or_default)
     }
 
+    /// The default applies only if all fields are known. Otherwise a call with `durabilty` would take the ephemeral
+    /// lock, beside the holder of the persistent one.
     fn durability(&self) -> Result<i32, Failure> {
-        let number = |value| i32::deserialize(value).map_err(|_| Failure::durability(value));
-        self.value(&["durability"])?.map_or(Ok(0), number)
+        if let Some(value) = self.value(&["durability"])? {
+            return i32::deserialize(value).map_err(|_| Failure::durability(value));
+        }
+        match self.0.keys().find(|name| !is_one_of(name, &FIELDS)) {
+            None => Ok(0),
+            Some(unknown) => Err(Failure::invalid(format_args!(
+                "the field {unknown:?} is unknown, and durability is missing; correct the name, or add durability: 0 for an ephemeral lock, 1 for a persistent one"
+            ))),
+        }
     }
+}
+
+fn is_one_of(name: &str, names: &[&str]) -> bool {
+    names.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
 pub fn router() -> Router {
