@@ -556,3 +556,12 @@ def test_the_command_list_waits_for_a_node_that_restarts(tmp_path, name, threads
 def test_try_lock_explains_an_owner_that_names_no_open_session(follower, name):
     assert "no such session" in kapu("try-lock", name, "--owner=.session/0/x", "--endpoints", follower.address, code=1)
     assert "no such session" in lock(follower, name, ".session/0/x").json()["detail"]
+
+
+def test_extend_explains_that_a_session_renews_its_locks(follower, name, partition):
+    """Symptom: the reply was 409 and said that the lock was lost, while the session held it."""
+    session = f".session/{partition}/{name}"
+    success(lock(follower, session, "a"))
+    success(lock(follower, name, session))
+    reply = follower.post("/v1/extend", resource=name, owner=session, ttl_ms=LONG_MS)
+    assert problem(reply) == (400, "invalid-input") and f"extend the resource {session}" in reply.text

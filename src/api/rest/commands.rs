@@ -16,6 +16,7 @@ use super::{Json, Node, answer, respond};
 use crate::client::ClientError;
 use crate::clock::{Clock, SystemClock, millis};
 use crate::lock::{Acquire, Outcome};
+use crate::types::Owner;
 use crate::wire::pb;
 
 #[derive(Deserialize, ToSchema)]
@@ -166,6 +167,11 @@ fn extended(outcome: Outcome) -> Result<Extended, Outcome> {
 /// After the errors 404 and 409, the lock is lost.
 #[utoipa::path(post, path = "/v1/extend", request_body = Extend, responses((status = OK, body = Extended)))]
 pub async fn extend(Extension(entrance): Node, Json(body): Json<Extend>) -> Result<Response, Problem> {
+    // The lock table would answer `InvalidOwner`, and the status 409 means that the lock is lost.
+    if let Some(session) = Owner::new(body.owner.as_bytes())?.session() {
+        let detail = format!("the locks of a session have its lease; extend the resource {session} instead");
+        return Err(Problem::new(Kind::InvalidInput, detail));
+    }
     let request = pb::ExtendRequest {
         resource: body.resource,
         owner: body.owner.into(),
