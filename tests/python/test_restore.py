@@ -253,3 +253,21 @@ def test_a_recovery_finds_a_node_whose_client_address_is_wrong(tmp_path):
         poll(lambda: all(node["address"] for node in first.status()["nodes"]))
         first.kill()
         assert f"a node runs at {second.peer_address}" in kapu("recover", "--yes", "--data-dir", tmp_path / "1", code=1)
+
+
+def test_another_cluster_at_a_wrong_client_address_does_not_hide_a_node(tmp_path, tmp_path_factory):
+    """Symptom: after any reply at the client address, a recovery did not check the peer address."""
+    other = Cluster(tmp_path_factory.mktemp("other"), ["--cluster", "other"], partitions=1)
+    with Cluster(tmp_path, [], ["--advertise", other.addresses[0]], partitions=1) as cluster, other:
+        first, second = cluster.nodes
+        poll(lambda: "kapu_feature_level 2" in first.get("/metrics").text)
+        poll(lambda: all(node["address"] for node in first.status()["nodes"]))
+        first.kill()
+        assert f"a node runs at {second.peer_address}" in kapu("recover", "--yes", "--data-dir", tmp_path / "1", code=1)
+        # The other cluster takes over both addresses.
+        second.kill()
+        other.kill()
+        other.nodes[0].flags += ["--peer-listen", second.peer_address]
+        other.heal()
+        poll(lambda: second.peer_address in kapu("node", "list", "--endpoints", other.addresses[0], code=None))
+        kapu("recover", "--yes", "--data-dir", tmp_path / "1")

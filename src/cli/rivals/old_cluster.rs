@@ -75,31 +75,34 @@ impl OldCluster<'_> {
         ));
         // Each request names its own endpoint.
         let client = Client::connect_with(&addresses[..1], credentials).await?;
-        let silent = self.check_all(&client, &addresses).await?;
+        let harmless = self.check_all(&client, &addresses).await?;
         // A client address may be wrong, or blocked for this machine. Raft keeps the peer addresses right.
-        let unseen = self
-            .nodes
-            .values()
-            .filter(|node| silent.contains(&node.client) && !addresses.contains(&node.peer));
+        let unseen = self.nodes.values().filter(|node| {
+            let mut found = harmless.get(&node.client).into_iter().flatten();
+            !addresses.contains(&node.peer) && !found.any(|found| may_listen_at(found, &node.peer))
+        });
         let mut peers = Vec::from_iter(unseen.map(|node| node.peer.clone()));
         // A node that is alone has this address also without a peer port. Another cluster may listen there.
         peers.retain(|peer| self.members().count() > 1 || peer != PEER_ADDRESS_DEFAULT);
         self.check_all(&client, &peers).await.map(drop)
     }
 
-    /// Checks that no rival runs at `addresses`. Returns those at which no node replies.
-    async fn check_all(&self, client: &Client, addresses: &[String]) -> Result<Vec<String>, Failure> {
+    /// Checks that no rival runs at `addresses`. Returns the harmless nodes at each of them.
+    async fn check_all(
+        &self,
+        client: &Client,
+        addresses: &[String],
+    ) -> Result<BTreeMap<String, Vec<NodeStatus>>, Failure> {
         let check = async |address: &String| match self.check(client, address).await {
-            Ok(has_replied) => Ok((!has_replied).then(|| address.clone())),
+            Ok(harmless) => Ok((address.clone(), harmless)),
             Err(why) => Err(Failure::new(Exit::No, format_args!("nothing was changed: {why}"))),
         };
-        let results = join_all(addresses.iter().map(check)).await;
-        results.into_iter().filter_map(Result::transpose).collect()
+        join_all(addresses.iter().map(check)).await.into_iter().collect()
     }
 
-    /// Whether a harmless node replies at `address`. Warns if DNS fails. The error is the reason to refuse the command:
+    /// The harmless nodes that reply at `address`. Warns if DNS fails. The error is the reason to refuse the command:
     /// a rival or a hung process runs there.
-    async fn check(&self, client: &Client, address: &str) -> Result<bool, String> {
+    async fn check(&self, client: &Client, address: &str) -> Result<Vec<NodeStatus>, String> {
         let sockets = resolve_in_time(&SystemClock, address).await.unwrap_or_default();
         let replies: BTreeMap<_, _> = replies(client, address, &sockets).collect().await;
         if let Some(reply) = replies.values().find(|reply| may_be_rival(self.name, reply)) {
@@ -110,7 +113,7 @@ impl OldCluster<'_> {
                 "WARNING: DNS is slow or gives no address for {address}, so kapu cannot check it. {IF_UNCHECKED}"
             ));
         }
-        let has_replied = replies.values().any(Result::is_ok);
+        let harmless = replies.values().flatten().cloned().collect();
         for (endpoint, error) in failed_endpoints(address, replies) {
             if accepts_connections(&endpoint).await {
                 return Err(format!(
@@ -120,7 +123,7 @@ impl OldCluster<'_> {
                 ));
             }
         }
-        Ok(has_replied)
+        Ok(harmless)
     }
 
     fn describe(&self, address: &str, reply: &Reply) -> String {
@@ -180,6 +183,12 @@ impl OldCluster<'_> {
             )
         })
     }
+}
+
+/// Whether the cluster of `found` has taken over the peer address of an old node, so that a reply there proves nothing.
+/// A node without a cluster may list no addresses. It is usually the old machine with an empty disk.
+fn may_listen_at(found: &NodeStatus, peer_address: &str) -> bool {
+    found.cluster_id == ClusterId::default() || found.nodes.iter().any(|node| node.peer_address == peer_address)
 }
 
 /// The endpoints in `replies` at which a node may hang: the IP addresses of `address` that gave an error, or the name
