@@ -165,6 +165,11 @@ impl Entrance {
         self.port.partitions
     }
 
+    /// Whether the sender is another node, which forwards requests.
+    pub fn is_peer(&self) -> bool {
+        matches!(*self.principal, Principal::Peer)
+    }
+
     /// The permissions of the sender, for display.
     pub fn access(&self) -> Result<Arc<Access>, Denied> {
         match &*self.principal {
@@ -194,7 +199,7 @@ impl Entrance {
                 .or_else(|_| self.principal.authorize_seeing("")),
             _ => self.principal.authorize_admin(),
         };
-        if !matches!(*self.principal, Principal::Peer) {
+        if !self.is_peer() {
             audit::requested(&request, &self.principal.identity(), permitted.is_ok());
         }
         permitted?;

@@ -8,6 +8,7 @@ mod connection;
 #[cfg(test)]
 mod double;
 mod pipeline;
+mod stream_time;
 #[cfg(test)]
 mod tests;
 

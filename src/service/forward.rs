@@ -10,6 +10,7 @@
 //!   result is `Unknown`. Only the client knows whether it may repeat the command.
 //! - An attempt names the term of its leader. Otherwise a delayed attempt could take effect when that node leads again,
 //!   after the client has repeated the command at another leader, and has sent later ones.
+//! - For the same reason, the leader refuses a command that arrives after its timeout (`client/grpc/stream_time.rs`).
 //! - The requests of a stream need permits to wait for a leader. Otherwise those for one partition could fill it.
 
 use std::collections::BTreeMap;
@@ -209,7 +210,8 @@ impl Forwarder {
                     result => return result,
                 }
             }
-            // If the first attempt is redirected, the leader has only moved. That needs no permit.
+            // If the first attempt is redirected, the leader has only moved, or wants a new deadline. That needs no
+            // permit.
             let has_moved = hint.is_some() && pause == PAUSE_MIN;
             let may_retry = has_moved || permit.try_take();
             if !may_retry || self.left(deadline) <= 2 * pause {

@@ -21,6 +21,7 @@ pub fn encode_reply(id: u64, result: &Result<Outcome, RequestError>) -> pb::Pipe
         id,
         result: Some(result),
         leader_address: String::new(),
+        stream_time_ms: 0,
     }
 }
 
@@ -36,6 +37,7 @@ pub fn encode_forced_release(forced: &ForcedRelease) -> pb::PipelineReply {
         id: 0,
         result: Some(PbResult::ForcedRelease(forced)),
         leader_address: String::new(),
+        stream_time_ms: 0,
     }
 }
 

@@ -215,6 +215,7 @@ pub fn encode_request(id: u64, request: &Request, timeout: Duration) -> pb::Pipe
         cluster_id: 0,
         forward: false,
         term: 0,
+        stream_deadline_ms: 0,
         identity: match request {
             Request::Command(command) => command.identity().to_owned(),
             Request::Query(_) | Request::Watch(_) => String::new(),

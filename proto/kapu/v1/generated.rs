@@ -382,6 +382,10 @@ pub struct PipelineRequest {
     /// Zero means any.
     #[prost(uint64, tag = "18")]
     pub term: u64,
+    /// Only between nodes: the leader refuses the request if the stream has been open for longer than this when the
+    /// request arrives. Zero means no deadline.
+    #[prost(uint64, tag = "19")]
+    pub stream_deadline_ms: u64,
     #[prost(
         oneof = "pipeline_request::Operation",
         tags = "2, 3, 4, 5, 8, 9, 10, 11, 12, 14, 15"
@@ -423,6 +427,9 @@ pub struct PipelineReply {
     /// The client address of the leader, if the request was forwarded to it. Send the next requests for the partition there.
     #[prost(string, tag = "5")]
     pub leader_address: ::prost::alloc::string::String,
+    /// Only between nodes: how long the stream has been open at the sender of this reply.
+    #[prost(uint64, tag = "6")]
+    pub stream_time_ms: u64,
     #[prost(oneof = "pipeline_reply::Result", tags = "2, 3, 4")]
     pub result: ::core::option::Option<pipeline_reply::Result>,
 }

@@ -21,8 +21,8 @@ use crate::api::backend::DROPPED;
 use crate::api::entrance::{Answered, Entrance};
 use crate::api::forced::Notices;
 use crate::api::streams::StreamTask;
-use crate::clock::BoxFuture;
-use crate::error::{Overloaded, RequestError};
+use crate::clock::{BoxFuture, Clock as _, SystemClock, millis};
+use crate::error::{LeaderHint, NotLeader, Overloaded, RequestError};
 use crate::limits;
 use crate::lock::{Outcome, Request};
 use crate::trace::{self, Trace};
@@ -51,6 +51,8 @@ pub(super) struct Pipeline {
     forwards: Option<StreamTask>,
     /// The error that ended the requests; returned after the last reply.
     broken: Option<Status>,
+    /// When another node has opened this stream; `None` for a client.
+    peer_since: Option<Duration>,
 }
 
 /// Takes the replies for a client, each with the kind of its request.
@@ -114,6 +116,7 @@ impl Pipeline {
         Self {
             requests: Some(requests),
             stop: Box::pin(entrance.stopped()),
+            peer_since: entrance.is_peer().then(|| SystemClock.now_with_suspend()),
             entrance,
             open: Open::default(),
             is_stopped: false,
@@ -154,6 +157,7 @@ impl Pipeline {
         };
         let (kind, counted) = self.open.add(&request);
         let (trace, term) = (Trace::parse(&request.traceparent), Term(request.term));
+        let is_late = request.stream_deadline_ms > 0 && self.stream_time_ms() > request.stream_deadline_ms;
         let (id, checked) = decode_request(request);
         let answer = PendingReply {
             id,
@@ -161,12 +165,32 @@ impl Pipeline {
         };
         let checked = accepted.and(counted).and_then(|()| Ok(checked?));
         match checked.and_then(|request| self.entrance.check_term(&request, term).map(|()| request)) {
+            Ok(request) if is_late => answer.send(&Err(self.redirect_to_self(&request).into()), None),
             Ok(request) if forward => self.forward(request, timeout, trace, answer),
             Ok(request) => {
                 let reply = move |result| answer.send(&result, None);
                 trace::call_in(trace, || self.entrance.submit_locally(request, timeout, reply));
             }
             Err(error) => answer.send(&Err(error), None),
+        }
+    }
+
+    /// How long the stream of another node has been open (see `client/grpc/stream_time.rs`). Zero for a client.
+    fn stream_time_ms(&self) -> u64 {
+        self.peer_since
+            .map_or(0, |since| millis(SystemClock.now_with_suspend() - since))
+    }
+
+    /// The refusal of a late request. If its forwarder still waits, that sends the request again with a new deadline.
+    fn redirect_to_self(&self, request: &Request) -> NotLeader {
+        let (node, partitions) = (self.entrance.node(), self.entrance.partitions());
+        NotLeader {
+            partition: request.partition(partitions),
+            partitions,
+            leader: Some(LeaderHint {
+                node,
+                address: String::new(),
+            }),
         }
     }
 
@@ -201,7 +225,8 @@ impl Stream for Pipeline {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.read_requests(context);
-        if let Poll::Ready(Some((kind, reply))) = self.ready.poll_recv(context) {
+        if let Poll::Ready(Some((kind, mut reply))) = self.ready.poll_recv(context) {
+            reply.stream_time_ms = self.stream_time_ms();
             self.open.remove(kind);
             return Poll::Ready(Some(Ok(reply)));
         }

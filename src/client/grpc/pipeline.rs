@@ -19,12 +19,14 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 
 use super::Listeners;
+use super::stream_time::StreamTime;
 use crate::client::CallOptions;
 use crate::clock::Clock;
 use crate::error::RequestError;
 use crate::lock::{Outcome, Request};
 use crate::security::channel::Channel;
 use crate::trace::{self, Trace};
+use crate::types::Term;
 use crate::wire::{self, pb};
 
 /// The reply of the node, or a text if this client cannot decode it.
@@ -78,6 +80,7 @@ struct Waiting {
     last_id: u64,
     answers: HashMap<u64, Waiter, BuildHasherDefault<IdHasher>>,
     broken: Option<String>,
+    stream_time: StreamTime,
 }
 
 /// The client counts the ids itself, so they need no keyed hash. That took 4 % of its instructions.
@@ -196,6 +199,18 @@ impl Outgoing {
     pub fn new(queue: mpsc::Receiver<Queued>, calls: Arc<Calls>, clock: Arc<dyn Clock>) -> Self {
         Self { queue, calls, clock }
     }
+
+    /// Zero unless a node forwards a command. A late query changes nothing.
+    fn stream_deadline_ms(&self, queued: &Queued, timeout_ms: u64) -> u64 {
+        let is_forwarded = queued.options.term != Term::default();
+        if !is_forwarded || timeout_ms == 0 || !matches!(queued.request, Request::Command(_)) {
+            return 0;
+        }
+        self.calls
+            .lock()
+            .stream_time
+            .deadline_ms(self.clock.now_with_suspend(), timeout_ms)
+    }
 }
 
 impl Stream for Outgoing {
@@ -213,6 +228,7 @@ impl Stream for Outgoing {
                     cluster_id: next.options.cluster.0,
                     forward: next.options.forward,
                     term: next.options.term.0,
+                    stream_deadline_ms: self.stream_deadline_ms(&next, request.timeout_ms),
                     traceparent: next.trace.map(|trace| trace.to_string()).unwrap_or_default(),
                     ..request
                 }));
@@ -227,6 +243,7 @@ impl Calls {
         self: Arc<Self>,
         mut replies: impl Stream<Item = Result<pb::PipelineReply, Status>> + Unpin,
         listeners: Arc<Listeners>,
+        clock: Arc<dyn Clock>,
     ) {
         let reason = loop {
             // tonic decodes thousands of buffered replies at once. Yield from time to time, so that answered callers
@@ -235,13 +252,19 @@ impl Calls {
             match replies.try_next().await {
                 Ok(Some(reply)) => match wire::decode_forced_release(&reply) {
                     Some(release) => listeners.tell(&release),
-                    None => self.answered(reply),
+                    None => self.answered(reply, &*clock),
                 },
                 Ok(None) => break "the node closed the stream".to_owned(),
                 Err(status) => break status.message().to_owned(),
             }
         };
         self.fail(reason);
+    }
+
+    /// Records that the stream has been open at the node for at least `leader_ms`.
+    pub fn set_stream_time(&self, leader_ms: u64, clock: &dyn Clock) {
+        let received_at = clock.now_with_suspend();
+        self.lock().stream_time = StreamTime { leader_ms, received_at };
     }
 
     fn register(calls: &Arc<Self>) -> Result<Call, String> {
@@ -275,7 +298,10 @@ impl Calls {
     }
 
     /// Passes a reply to its call. An unknown id belongs to a call that gave up.
-    fn answered(&self, reply: pb::PipelineReply) {
+    fn answered(&self, reply: pb::PipelineReply, clock: &dyn Clock) {
+        if reply.stream_time_ms > 0 {
+            self.set_stream_time(reply.stream_time_ms, clock);
+        }
         let (id, answer) = wire::decode_reply(reply);
         let answer = answer.map_err(|error| error.to_string());
         let waiting = self.lock().answers.remove(&id);
@@ -360,7 +386,7 @@ mod tests {
         let mut waiting: Vec<_> = (0..1024).map(|_| Calls::register(&calls).unwrap()).collect();
         let reply = |call: &Call| wire::encode_reply(call.id, &Ok(Outcome::Unlocked));
         let replies: Vec<_> = waiting.iter().map(reply).collect();
-        let reader = Arc::clone(&calls).read(Buffered(replies.into_iter()), Arc::default());
+        let reader = Arc::clone(&calls).read(Buffered(replies.into_iter()), Arc::default(), Arc::new(SystemClock));
         let mut reader = pin!(reader);
         tokio::select! {
             biased;

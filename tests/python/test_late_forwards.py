@@ -1,0 +1,93 @@
+"""A forwarded request that the network delays, while Raft's connections work."""
+
+import contextlib
+import queue
+import socket
+import threading
+
+import grpc
+import pytest
+from kapu.v1.lock_pb2 import PipelineReply, PipelineRequest
+
+from nodes import LONG_MS, TIMEOUT, Cluster, free_address, poll
+
+
+class Relay:
+    """Passes connections on to `target`. The first data that contains `marker` waits for `release`."""
+
+    def __init__(self, address, target):
+        self.marker, self.release = None, threading.Event()
+        self.listener = socket.create_server(("127.0.0.1", int(address.split(":")[1])))
+        threading.Thread(target=self.accept, args=[tuple(target.split(":"))], daemon=True).start()
+
+    def accept(self, target):
+        with contextlib.suppress(OSError):
+            while True:
+                caller, _ = self.listener.accept()
+                with contextlib.suppress(ConnectionError):
+                    node = socket.create_connection(target)
+                    for ends in (caller, node), (node, caller):
+                        threading.Thread(target=self.copy, args=ends, daemon=True).start()
+
+    def copy(self, source, sink):
+        with contextlib.suppress(OSError), sink:
+            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while data := source.recv(65536):
+                if (marker := self.marker) and marker in data:
+                    self.marker = None
+                    self.release.wait()
+                sink.sendall(data)
+            sink.shutdown(socket.SHUT_RDWR)
+
+
+@pytest.fixture
+def relayed(tmp_path):
+    """A follower, its leader, and the relay in front of the leader's peer port."""
+    cluster = Cluster(tmp_path, ["--priority", 0], [], partitions=1)
+    leader, hidden = cluster.nodes[1], free_address()
+    leader.flags[leader.flags.index("--peer-listen") + 1] = hidden
+    relay = Relay(leader.peer_address, hidden)
+    with relay.listener, cluster:
+        yield cluster.follower(), leader, relay
+
+
+def give_up_on(node, path, **body):
+    """Makes a call that ends with an unknown result."""
+    headers = {"kapu-timeout-ms": "400"}
+    reply = poll(lambda: node.send_once("POST", path, json=body, headers=headers), lambda got: got.status_code != 503)
+    assert reply.status_code == 504, reply.text
+
+
+@pytest.mark.parametrize("late, next_call", [("lock", "unlock"), ("unlock", "lock")])
+def test_a_forward_that_arrives_after_its_timeout_has_no_effect(relayed, name, late, next_call):
+    """Symptom: a late lock request blocked a released lock, and a late unlock ended the next hold of its owner."""
+    follower, leader, relay = relayed
+    hold = {"resource": name, "owner": "a"}
+    bodies = {"lock": hold | {"ttl_ms": LONG_MS}, "unlock": hold}
+    relay.marker = name.encode()
+    give_up_on(follower, f"/v1/{late}", **bodies[late])
+    for call in late, next_call:
+        leader.post(f"/v1/{call}", **bodies[call])
+    relay.release.set()
+    # This request follows the late one in the same stream.
+    assert follower.post("/v1/lock", resource="other", owner="a", ttl_ms=LONG_MS).ok
+    assert (leader.holder(name) is not None) == (next_call == "lock")
+
+
+def test_a_refusal_has_the_leader_and_the_time_for_a_second_attempt(cluster, follower, name, partition):
+    """After hours without a reply, the first deadline of a forwarder is too early."""
+    leader, requests = cluster.leader(partition), queue.SimpleQueue()
+    with grpc.insecure_channel(leader.peer_address) as channel:
+        path = "/forwarded/kapu.v1.LockService/Pipeline"
+        pipeline = channel.stream_stream(path, PipelineRequest.SerializeToString, PipelineReply.FromString)
+        replies = pipeline(iter(requests.get, None), timeout=TIMEOUT)
+
+        def unlock(deadline_ms):
+            requests.put(PipelineRequest(unlock={"resource": name, "owner": b"a"}, stream_deadline_ms=deadline_ms))
+            return next(replies)
+
+        poll(lambda: unlock(0).stream_time_ms > 1)
+        refusal = unlock(1)
+        assert refusal.failure.not_leader.leader_node == leader.number and refusal.stream_time_ms > 1
+        assert unlock(refusal.stream_time_ms + LONG_MS).failure.not_leader.leader_node != leader.number
+        requests.put(None)
