@@ -136,7 +136,8 @@ impl Administrator {
         }
     }
 
-    /// Asks the leader of each partition whether `node` can be removed now.
+    /// Asks the leader of each partition whether `node` can be removed now. A node that has just restarted may still
+    /// count as down; then repeat the call after a second.
     ///
     /// # Errors
     /// As [`Administrator::admit`]; [`AdminError::Refused`] contains the partition that needs the node, and the reason.

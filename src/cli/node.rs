@@ -28,6 +28,9 @@ use transfer::{PartitionName, transfer};
 
 /// How often the progress of a removal is checked.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+/// A refused removal is checked again after this time. A restarted node reports that it is ready before its first
+/// reply has reached all leaders.
+const SECOND_CHECK_AFTER: Duration = Duration::from_secs(1);
 
 /// The subcommands of `kapu node`.
 #[derive(Clone, Copy, Debug, Subcommand)]
@@ -203,7 +206,13 @@ fn reach(client: &Client, view: &ClusterView) -> Result<Client, Failure> {
 async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Duration) -> Result<Exit, Failure> {
     let client = reach(client, view)?;
     let administrator = client.administrator();
-    administrator.check_removal(node).await?;
+    match administrator.check_removal(node).await {
+        Err(AdminError::Refused(_)) => {
+            SystemClock.sleep(SECOND_CHECK_AFTER).await;
+            administrator.check_removal(node).await?;
+        }
+        checked => checked?,
+    }
     let view = view.completed(&client).await;
     check_memory(&view, node)?;
     let list = NodeList::of(&view);

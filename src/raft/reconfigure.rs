@@ -230,11 +230,12 @@ impl Raft {
             None => (self.log.durable(), 0, u32::MAX),
         };
         let has_stored = matched >= leader.proof.entry;
-        let is_recent = leader.proof.age_ticks <= 2 * self.election_timeout.ticks();
+        let proof_ticks_max = 2 * self.election_timeout.ticks();
+        let is_recent = leader.proof.age_ticks <= proof_ticks_max;
         // It still has time to store the proof, or it has stored only one that is too old.
         let is_open = !self.is_proof_valid() || has_stored != is_recent;
-        // The time in which it was down does not count.
-        let has_just_returned = !has_stored && live_ticks <= 2 * self.election_timeout.ticks();
+        // A voter that was down gets the full time to store the proof, counted from its return.
+        let has_just_returned = !has_stored && live_ticks <= proof_ticks_max;
         if silent_ticks > 2 * timeout {
             Health::Silent
         } else if silent_ticks > timeout / 2 || is_open || has_just_returned {

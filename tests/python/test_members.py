@@ -126,3 +126,16 @@ def test_a_recovery_skips_the_tokens_of_a_copy_that_a_peer_has_accepted(tmp_path
         one.start()
         poll(one.is_ready)
         assert token(own, "b") > on_copy
+
+
+def test_a_node_can_be_removed_as_soon_as_another_one_is_ready_again(tmp_path):
+    """Symptom: the removal was refused, with the advice to restart or remove the node that had just started."""
+    with Cluster(tmp_path, [], [], []) as cluster:
+        first, _, third = cluster.nodes
+        poll(lambda: "kapu_feature_level 2" in first.get("/metrics").text)
+        third.kill()
+        remove = ["node", "remove", 2, "--timeout=50s", "--endpoints", first.address]
+        poll(lambda: "no reply" in kapu("node", "list", "--endpoints", first.address, code=None))
+        assert "node 3" in kapu(*remove, code=1)
+        cluster.heal()
+        kapu(*remove)
