@@ -173,3 +173,8 @@ def test_a_query_string_is_ignored(follower, name):
 def test_an_unknown_field_beside_durability_is_ignored(follower, name):
     body = {"resource": name, "owner": "bWU=", "expiresMs": LONG_MS, "durability": 0, "ofANewerClient": 1}
     poll(lambda: follower.post("/v1/locks/try-lock", **body).json()["type"] == kahuna.LOCKED)
+
+
+def test_durability_in_the_query_string_is_refused(follower, name):
+    reply = follower.post("/v1/locks/try-lock?durability=1", resource=name, owner="bWU=", expiresMs=LONG_MS)
+    assert reply.status_code == 400 and "put it in the body" in reply.text

@@ -10,21 +10,30 @@ use serde_json::{Map, Value, json};
 
 use super::{Call, Failure, Operation, Reply, reply};
 use crate::api::Entrance;
-use crate::api::rest::{Json, Problem, parse, read, read_headers};
+use crate::api::rest::{Json, Kind, Problem, parse, read, read_headers};
 
 /// A reason may repeat a value of the request. Only this many of its characters are sent.
 const REASON_CHARS_MAX: usize = 300;
 
+/// All fields that [`execute`] reads.
 const FIELDS: [&str; 5] = ["resource", "owner", "lockId", "expiresMs", "durability"];
 
 /// The body of a call.
 struct Body(Map<String, Value>);
 
-/// Unlike [`Json`], this ignores a query string, so that existing clients and gateways work unchanged.
+/// Unlike [`Json`], this ignores a query string, so that existing clients and gateways work unchanged. But a
+/// call with `durability` there would take the wrong lock.
 impl<S: Sync> FromRequest<S> for Body {
     type Rejection = Problem;
 
     async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
+        let query = request.uri().query().unwrap_or_default();
+        if query.to_ascii_lowercase().contains("durability=") {
+            return Err(Problem::new(
+                Kind::InvalidInput,
+                "durability is in the query string; put it in the body",
+            ));
+        }
         parse(&read(request).await?).map(Self)
     }
 }

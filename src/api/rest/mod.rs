@@ -31,8 +31,7 @@ use crate::clock::millis;
 use crate::lock::{self, Outcome};
 use crate::service::TIMEOUT_DEFAULT;
 pub use extract::{Json, Params, parse, read};
-use problem::Kind;
-pub use problem::Problem;
+pub use problem::{Kind, Problem};
 pub use queries::Holder;
 
 /// The header that shortens the time for which a node looks for a leader.
