@@ -565,3 +565,5 @@ def test_extend_explains_that_a_session_renews_its_locks(follower, name, partiti
     success(lock(follower, name, session))
     reply = follower.post("/v1/extend", resource=name, owner=session, ttl_ms=LONG_MS)
     assert problem(reply) == (400, "invalid-input") and f"extend the resource {session}" in reply.text
+    flags = ["--owner", session, "--ttl=1m", "--endpoints", follower.address]
+    assert f"extend {session}" in kapu("extend", name, *flags, code=1)

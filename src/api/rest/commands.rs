@@ -169,7 +169,9 @@ fn extended(outcome: Outcome) -> Result<Extended, Outcome> {
 pub async fn extend(Extension(entrance): Node, Json(body): Json<Extend>) -> Result<Response, Problem> {
     // The lock table would answer `InvalidOwner`, and the status 409 means that the lock is lost.
     if let Some(session) = Owner::new(body.owner.as_bytes())?.session() {
-        let detail = format!("the locks of a session have its lease; extend the resource {session} instead");
+        let detail = format!(
+            "a lock of a session cannot be extended alone; extend the resource {session}, with the owner that opened the session. GET /v1/lock shows whether the session still holds this lock"
+        );
         return Err(Problem::new(Kind::InvalidInput, detail));
     }
     let request = pb::ExtendRequest {
