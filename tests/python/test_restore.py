@@ -270,4 +270,4 @@ def test_another_cluster_at_a_wrong_client_address_does_not_hide_a_node(tmp_path
         other.nodes[0].flags += ["--peer-listen", second.peer_address]
         other.heal()
         poll(lambda: second.peer_address in kapu("node", "list", "--endpoints", other.addresses[0], code=None))
-        kapu("recover", "--yes", "--data-dir", tmp_path / "1")
+        assert "WARNING: a process listens at" in kapu("recover", "--yes", "--data-dir", tmp_path / "1")

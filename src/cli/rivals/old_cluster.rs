@@ -77,14 +77,30 @@ impl OldCluster<'_> {
         let client = Client::connect_with(&addresses[..1], credentials).await?;
         let harmless = self.check_all(&client, &addresses).await?;
         // A client address may be wrong, or blocked for this machine. Raft keeps the peer addresses right.
-        let unseen = self.nodes.values().filter(|node| {
-            let mut found = harmless.get(&node.client).into_iter().flatten();
-            !addresses.contains(&node.peer) && !found.any(|found| may_listen_at(found, &node.peer))
-        });
-        let mut peers = Vec::from_iter(unseen.map(|node| node.peer.clone()));
+        let mut peers = Vec::new();
+        for KnownAddresses { client: address, peer } in
+            self.nodes.values().filter(|node| !addresses.contains(&node.peer))
+        {
+            let mut replies = harmless.get(address).into_iter().flatten();
+            if !replies.any(|found| self.may_listen_at(found, peer)) {
+                peers.push(peer.clone());
+            } else if accepts_connections(peer).await {
+                note(format_args!(
+                    "WARNING: a process listens at the old peer address {peer}. It seems to be the new or unrelated node at {address}. If it is an \
+                     old node, stop it; otherwise two clusters may grant the same locks"
+                ));
+            }
+        }
         // A node that is alone has this address also without a peer port. Another cluster may listen there.
         peers.retain(|peer| self.members().count() > 1 || peer != PEER_ADDRESS_DEFAULT);
         self.check_all(&client, &peers).await.map(drop)
+    }
+
+    /// Whether the harmless node `found` may have taken over the peer address of an old node. A node without a cluster
+    /// might not report its own. If it has the old cluster name, it counts as the old machine with an empty disk.
+    fn may_listen_at(&self, found: &NodeStatus, peer_address: &str) -> bool {
+        let own = found.nodes.iter().find(|info| info.node == found.node_id);
+        own.map_or(found.cluster == self.name, |own| own.peer_address == peer_address)
     }
 
     /// Checks that no rival runs at `addresses`. Returns the harmless nodes at each of them.
@@ -183,12 +199,6 @@ impl OldCluster<'_> {
             )
         })
     }
-}
-
-/// Whether the cluster of `found` has taken over the peer address of an old node, so that a reply there proves nothing.
-/// A node without a cluster may list no addresses. It is usually the old machine with an empty disk.
-fn may_listen_at(found: &NodeStatus, peer_address: &str) -> bool {
-    found.cluster_id == ClusterId::default() || found.nodes.iter().any(|node| node.peer_address == peer_address)
 }
 
 /// The endpoints in `replies` at which a node may hang: the IP addresses of `address` that gave an error, or the name
