@@ -16,6 +16,7 @@ pub struct LeaderHint {
 }
 
 /// Another node is the leader of a partition, or there is none at the moment.
+/// Between nodes, a leader also names itself to refuse a late request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.describe())]
 pub struct NotLeader {

@@ -334,6 +334,16 @@ impl Query {
 }
 
 impl Command {
+    /// Whether it must be refused if it arrives after its timeout, because it could undo a later command of its client.
+    /// The others are still useful then. For example, a node does not repeat the `Leave` of a client that has gone.
+    pub(crate) fn is_harmful_when_late(&self) -> bool {
+        match self {
+            Self::Lock(_) | Self::SetInfo { .. } | Self::Extend { is_final: true, .. } => true,
+            Self::Unlock { hold, .. } | Self::Extend { hold, .. } => *hold == HoldId::Any,
+            Self::Leave { .. } | Self::KeepAlive { .. } | Self::ForceRelease { .. } => false,
+        }
+    }
+
     /// The name of the identity that has sent the command.
     #[must_use]
     pub fn identity(&self) -> &str {

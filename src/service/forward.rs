@@ -10,7 +10,7 @@
 //!   result is `Unknown`. Only the client knows whether it may repeat the command.
 //! - An attempt names the term of its leader. Otherwise a delayed attempt could take effect when that node leads again,
 //!   after the client has repeated the command at another leader, and has sent later ones.
-//! - For the same reason, the leader refuses a command that arrives after its timeout (`client/grpc/stream_time.rs`).
+//! - For the same reason, some commands have a deadline for their arrival (`client/grpc/stream_time.rs`).
 //! - The requests of a stream need permits to wait for a leader. Otherwise those for one partition could fill it.
 
 use std::collections::BTreeMap;
@@ -185,6 +185,7 @@ impl Forwarder {
         // A node without a cluster could not check the cluster of the request.
         let cluster = self.node().cluster().ok_or_else(|| self.no_leader(partition))?;
         let (mut hint, mut pause, mut asked_in) = (None, PAUSE_MIN, Term(0));
+        let mut was_late = false;
         let mut permit = RetryPermit {
             pool: leader_waiters,
             taken: None,
@@ -209,9 +210,13 @@ impl Forwarder {
                     Err(RequestError::Unknown(_)) if !matches!(request, Request::Command(_)) => {}
                     result => return result,
                 }
+                // A leader names itself if it has refused the deadline. Its reply has corrected the next one.
+                if hint == Some(leader) && !was_late {
+                    was_late = true;
+                    continue;
+                }
             }
-            // If the first attempt is redirected, the leader has only moved, or wants a new deadline. That needs no
-            // permit.
+            // If the first attempt is redirected, the leader has only moved. That needs no permit.
             let has_moved = hint.is_some() && pause == PAUSE_MIN;
             let may_retry = has_moved || permit.try_take();
             if !may_retry || self.left(deadline) <= 2 * pause {

@@ -7,7 +7,7 @@ import threading
 
 import grpc
 import pytest
-from kapu.v1.lock_pb2 import PipelineReply, PipelineRequest
+from kapu.v1.lock_pb2 import LockRequest, PipelineReply, PipelineRequest
 
 from nodes import LONG_MS, TIMEOUT, Cluster, free_address, poll
 
@@ -74,8 +74,28 @@ def test_a_forward_that_arrives_after_its_timeout_has_no_effect(relayed, name, l
     assert (leader.holder(name) is not None) == (next_call == "lock")
 
 
+def test_a_late_waiter_does_not_get_the_lock_after_its_call_has_failed(relayed, name):
+    follower, leader, relay = relayed
+    leader.post("/v1/lock", resource=name, owner="b", ttl_ms=LONG_MS)
+    # Only the request that joins the line has this lease, KEPT_PLACE_TTL_MS_MAX.
+    relay.marker = LockRequest(resource=name, owner=b"a", ttl_ms=15_000).SerializeToString()
+    give_up_on(follower, "/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS, wait_ms=300)
+    leader.post("/v1/unlock", resource=name, owner="b")
+    relay.release.set()
+    assert follower.post("/v1/lock", resource=name, owner="c", ttl_ms=LONG_MS).ok
+
+
+def test_a_late_unlock_with_a_token_still_frees_the_lock(relayed, name):
+    follower, leader, relay = relayed
+    token = leader.post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS).json()["fencing_token"]
+    relay.marker = name.encode()
+    give_up_on(follower, "/v1/unlock", resource=name, owner="a", fencing_token=token)
+    relay.release.set()
+    poll(lambda: leader.holder(name) is None)
+
+
 def test_a_refusal_has_the_leader_and_the_time_for_a_second_attempt(cluster, follower, name, partition):
-    """After hours without a reply, the first deadline of a forwarder is too early."""
+    """After a long idle time, the first deadline of a forwarder is too early."""
     leader, requests = cluster.leader(partition), queue.SimpleQueue()
     with grpc.insecure_channel(leader.peer_address) as channel:
         path = "/forwarded/kapu.v1.LockService/Pipeline"

@@ -181,7 +181,7 @@ impl Pipeline {
             .map_or(0, |since| millis(SystemClock.now_with_suspend() - since))
     }
 
-    /// The refusal of a late request. If its forwarder still waits, that sends the request again with a new deadline.
+    /// The refusal of a late request. A forwarder that still waits repeats the request with a new deadline.
     fn redirect_to_self(&self, request: &Request) -> NotLeader {
         let (node, partitions) = (self.entrance.node(), self.entrance.partitions());
         NotLeader {

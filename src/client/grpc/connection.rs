@@ -261,6 +261,7 @@ impl Connection {
         let calls = Arc::new(Calls::default());
         let outgoing = Outgoing::new(requests, Arc::clone(&calls), Arc::clone(&self.clock));
         let replies = client.pipeline(outgoing).await?.into_inner();
+        // The node has opened the stream by now. Without this reading, the first deadlines would be far too late.
         calls.set_stream_time(0, &*self.clock);
         let reader = Arc::clone(&calls).read(replies, Arc::clone(&self.listeners), Arc::clone(&self.clock));
         self.spawn.spawn("client replies", Box::pin(reader));

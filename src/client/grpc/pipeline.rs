@@ -200,10 +200,11 @@ impl Outgoing {
         Self { queue, calls, clock }
     }
 
-    /// Zero unless a node forwards a command. A late query changes nothing.
+    /// Zero if the request has no deadline. Only forwarded requests have one.
     fn stream_deadline_ms(&self, queued: &Queued, timeout_ms: u64) -> u64 {
-        let is_forwarded = queued.options.term != Term::default();
-        if !is_forwarded || timeout_ms == 0 || !matches!(queued.request, Request::Command(_)) {
+        let is_from_node = queued.options.term != Term::default();
+        let is_harmful = matches!(&queued.request, Request::Command(command) if command.is_harmful_when_late());
+        if !is_from_node || !is_harmful || timeout_ms == 0 {
             return 0;
         }
         self.calls

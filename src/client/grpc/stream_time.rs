@@ -5,14 +5,15 @@
 //! node. Nodes share no clock. So the leader says in each reply how long the stream has been open, and deadlines are in
 //! that time.
 //!
-//! The estimate is never ahead of the leader's time. It is behind after a delayed reply, or after hours without one.
+//! The estimate is never ahead of the leader's time. It is behind after a delayed reply, or after a long idle time.
 //! The leader may then refuse a request that is in time. That refusal corrects the estimate for the next attempt.
 
 use std::time::Duration;
 
 use crate::clock::millis;
 
-/// The allowance for clock drift, as a divisor: 0.1 % for each of the two [clocks](crate::clock::Clock).
+/// The allowance for clock drift, as a divisor: 0.1 % for each of the two [clocks](crate::clock::Clock). Leases
+/// allow more. Here, that would cause a refusal after a few idle seconds.
 const DRIFT_DIVISOR: u64 = 500;
 /// A request has at least this time to arrive. With a shorter timeout, there may be no time for a second attempt.
 const TRAVEL_MS_MIN: u64 = 100;

@@ -239,7 +239,7 @@ impl Proxy {
             hold,
         };
         let place = self.place(give_up, Duration::MAX)?;
-        let (outcome, in_doubt) = self.wait_in_line(Acquire { info, ..wanted }).await?;
+        let (outcome, in_doubt) = self.wait_in_line(Acquire { info, ..wanted }, Duration::MAX).await?;
         let token = granted(&outcome)?.map(|(token, _)| token);
         match token {
             Some(token) if in_doubt => place.undo_late_request(resource, token),

@@ -88,10 +88,18 @@ impl Proxy {
     ) -> Result<(), ClientError> {
         let ttl_ms = wanted.ttl_ms.clamp(PLACE_MS_MIN, limits::KEPT_PLACE_TTL_MS_MAX);
         let place = self.place(wanted.leave(), Duration::from_millis(ttl_ms))?;
-        let waiting = self.wait_in_line(Acquire {
+        // All attempts must expire before the `Leave` below times out. Otherwise a delayed one could take the lock
+        // after this call has returned.
+        let until = self
+            .client
+            .now()
+            .saturating_add(time)
+            .saturating_add(self.client.timeout() / 2);
+        let waiter = Acquire {
             ttl_ms,
             ..wanted.clone()
-        });
+        };
+        let waiting = self.wait_in_line(waiter, until);
         tokio::select! {
             biased;
             error = stop => {
@@ -135,12 +143,14 @@ impl Proxy {
 
     /// Repeats the request until it has the lock, or its session has ended. Fails if there is no leader for the timeout
     /// of the client, so that the other client can try another node. Also returns whether an attempt was lost.
-    pub(super) async fn wait_in_line(&self, wanted: Acquire) -> Result<(Outcome, bool), ClientError> {
+    /// No attempt waits beyond the time `until`; the caller must drop this future before then.
+    pub(super) async fn wait_in_line(&self, wanted: Acquire, until: Duration) -> Result<(Outcome, bool), ClientError> {
         let client = &self.client;
         let attempt = Duration::from_millis(wanted.ttl_ms / 3).min(ATTEMPT_MAX);
         let (request, mut replied, mut in_doubt) = (wanted.waiting().into(), client.now(), false);
         loop {
-            let answer = client.perform_waiting(&request, attempt, Duration::MAX).await;
+            let left = until.saturating_sub(client.now());
+            let answer = client.perform_waiting(&request, attempt, left).await;
             match &answer {
                 Ok(answer) => (replied, in_doubt) = (client.now(), in_doubt || answer.in_doubt),
                 Err(error) => in_doubt |= !error.is_definite(),

@@ -6,7 +6,7 @@ use super::*;
 use crate::admin::{AdminCaller, AdminRequest};
 use crate::client::{CallOptions, Caller};
 use crate::env::TokioSpawn;
-use crate::error::CallError;
+use crate::error::{CallError, LeaderHint};
 use crate::status::NodeStatus;
 
 const TEST_TIME_MAX: Duration = Duration::from_secs(60);
@@ -138,6 +138,23 @@ async fn a_request_needs_a_permit_to_wait_for_a_leader_that_cannot_be_reached() 
     assert!(pair.sent.is_empty(), "the refused request has made no attempt");
     drop(waiting);
     assert_eq!(permits.available_permits(), 1);
+    pair.stop().await;
+}
+
+/// Symptom: after an idle minute, a call with a timeout of 10 ms failed, and said that there was no leader.
+#[tokio::test]
+async fn a_request_with_a_refused_deadline_is_repeated_once_without_a_pause() {
+    let (node, address) = (NodeId(2), String::new());
+    let refusal = NotLeader {
+        leader: Some(LeaderHint { node, address }),
+        ..NotLeader::without_leader(PartitionId(0), 1)
+    };
+    let mut pair = Pair::start(Some(CallError::Request(refusal.into()))).await;
+    in_time(elect(&pair.nodes, node)).await;
+    // The timeout is too short for a pause.
+    let result = pair.forwarder.request(try_lock("a"), Duration::from_millis(1)).await;
+    assert!(matches!(result, Err(RequestError::NotLeader(_))), "{result:?}");
+    assert_eq!(std::iter::from_fn(|| pair.sent.try_recv().ok()).count(), 2);
     pair.stop().await;
 }
 
