@@ -106,8 +106,9 @@ impl Proxy {
                 place.forget();
                 return Err(error);
             }
-            turn = waiting => drop(turn?),
+            // After a stall of this node, `waiting` has a timeout error. So the end of the wait comes first.
             () = self.client.env().clock.sleep(time) => drop(self.client.request(Request::Command(wanted.leave())).await?),
+            turn = waiting => drop(turn?),
         }
         place.forget();
         Ok(())
