@@ -135,6 +135,7 @@ def test_a_lock_stays_held_when_its_leader_is_killed(locker, cluster, name, part
     [
         ({"owner": "me!"}, "base64"),
         ({"expiresMs": -1}, "expiresMs is -1"),
+        ({"expiresMs": 0}, "expiresMs is missing or 0"),
         ({"durability": 7}, "is 7; give the number 0 for an ephemeral lock, or 1"),
         ({"Durability": 1, "durability": 0}, "twice"),
         ({"durability": "Persistent"}, 'durability is "Persistent"; give the number 0 for an ephemeral lock, or 1'),
@@ -167,7 +168,8 @@ def test_the_stream_for_keys_is_unimplemented(follower):
 
 def test_a_query_string_is_ignored(follower, name):
     body = {"resource": name, "owner": "bWU=", "expiresMs": LONG_MS}
-    poll(lambda: follower.post("/v1/locks/try-lock?gateway=1", **body).json()["type"] == kahuna.LOCKED)
+    path = "/v1/locks/try-lock?gateway=1&cache_durability=1&note=durability=1"
+    poll(lambda: follower.post(path, **body).json().get("type") == kahuna.LOCKED)
 
 
 def test_an_unknown_field_beside_durability_is_ignored(follower, name):
@@ -175,6 +177,14 @@ def test_an_unknown_field_beside_durability_is_ignored(follower, name):
     poll(lambda: follower.post("/v1/locks/try-lock", **body).json()["type"] == kahuna.LOCKED)
 
 
-def test_durability_in_the_query_string_is_refused(follower, name):
-    reply = follower.post("/v1/locks/try-lock?durability=1", resource=name, owner="bWU=", expiresMs=LONG_MS)
+@pytest.mark.parametrize("query", ["durability=1", "a=b&Durability=1", "durability"])
+def test_durability_in_the_query_string_is_refused(follower, name, query):
+    reply = follower.post(f"/v1/locks/try-lock?{query}", resource=name, owner="bWU=", expiresMs=LONG_MS)
     assert reply.status_code == 400 and "put it in the body" in reply.text
+
+
+def test_a_repeated_field_is_refused(follower, name):
+    """Symptom: the last value counted. A gateway that checks the first one allowed a call for another lock."""
+    body = f'{{"resource": "allowed", "resource": "{name}", "owner": "bWU=", "expiresMs": {LONG_MS}}}'
+    reply = follower.send_once("POST", "/v1/locks/try-lock", data=body).json()
+    assert reply["type"] == kahuna.INVALID_INPUT and "the field resource twice" in reply["detail"]

@@ -12,6 +12,7 @@ use super::entrance::{Answered, Entrance};
 use super::owner::owner_without_session;
 use crate::clock::{Clock, SystemClock, millis};
 use crate::error::RequestError;
+use crate::limits::{TTL_MS_MAX, TTL_MS_MIN};
 use crate::lock::{Acquire, Command, HoldId, Outcome, Query, Request};
 use crate::types::{AcquisitionId, Owner, Resource, check_ttl};
 use pb::{LockDurability, ResponseType};
@@ -110,8 +111,15 @@ impl Call<'_> {
     }
 
     fn ttl_ms(&self) -> Result<u64, Failure> {
-        let checked = check_ttl(u64::try_from(self.expires_ms).unwrap_or_default());
-        checked.map_err(|error| Failure::invalid(format_args!("expiresMs is {}: {error}", self.expires_ms)))
+        check_ttl(u64::try_from(self.expires_ms).unwrap_or_default()).map_err(|_| {
+            let found = match self.expires_ms {
+                0 => "missing or 0".to_owned(),
+                ms => ms.to_string(),
+            };
+            Failure::invalid(format_args!(
+                "expiresMs is {found}; give a lease of {TTL_MS_MIN} to {TTL_MS_MAX} ms"
+            ))
+        })
     }
 
     fn owner(&self) -> Result<Owner, Failure> {

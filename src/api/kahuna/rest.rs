@@ -1,12 +1,14 @@
 //! Kahuna's REST calls below `/v1/locks`.
 
-use axum::extract::{Extension, FromRequest, Request};
+use std::fmt;
+
+use axum::extract::{Extension, FromRequest, Query, Request};
 use axum::routing::{MethodRouter, post};
 use axum::{Router, middleware};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use serde::Deserialize as _;
-use serde::de::DeserializeOwned;
-use serde_json::{Map, Value, json};
+use serde::de::{DeserializeOwned, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::{Value, json};
 
 use super::{Call, Failure, Operation, Reply, reply};
 use crate::api::Entrance;
@@ -18,8 +20,29 @@ const REASON_CHARS_MAX: usize = 300;
 /// All fields that [`execute`] reads.
 const FIELDS: [&str; 5] = ["resource", "owner", "lockId", "expiresMs", "durability"];
 
-/// The body of a call.
-struct Body(Map<String, Value>);
+/// The fields in the body of a call. A map would hide that a field is repeated.
+struct Body(Vec<(String, Value)>);
+
+impl<'de> Deserialize<'de> for Body {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self(Vec::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for Body {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a JSON object")
+    }
+
+    fn visit_map<M: MapAccess<'de>>(mut self, mut fields: M) -> Result<Self, M::Error> {
+        while let Some(field) = fields.next_entry()? {
+            self.0.push(field);
+        }
+        Ok(self)
+    }
+}
 
 /// Unlike [`Json`], this ignores a query string, so that existing clients and gateways work unchanged. But a
 /// call with `durability` there would take the wrong lock.
@@ -27,14 +50,14 @@ impl<S: Sync> FromRequest<S> for Body {
     type Rejection = Problem;
 
     async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
-        let query = request.uri().query().unwrap_or_default();
-        if query.to_ascii_lowercase().contains("durability=") {
+        let Query(query) = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).unwrap_or_default();
+        if query.iter().any(|(name, _)| is_one_of(name, &["durability"])) {
             return Err(Problem::new(
                 Kind::InvalidInput,
                 "durability is in the query string; put it in the body",
             ));
         }
-        parse(&read(request).await?).map(Self)
+        parse(&read(request).await?)
     }
 }
 
@@ -71,9 +94,9 @@ impl Body {
         if let Some(value) = self.value(&["durability"])? {
             return i32::deserialize(value).map_err(|_| Failure::durability(value));
         }
-        match self.0.keys().find(|name| !is_one_of(name, &FIELDS)) {
+        match self.0.iter().find(|(name, _)| !is_one_of(name, &FIELDS)) {
             None => Ok(0),
-            Some(unknown) => Err(Failure::invalid(format_args!(
+            Some((unknown, _)) => Err(Failure::invalid(format_args!(
                 "the field {unknown:?} is unknown, and durability is missing; correct the name, or add durability: 0 for an ephemeral lock, 1 for a persistent one"
             ))),
         }
