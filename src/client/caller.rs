@@ -26,7 +26,7 @@ pub struct CallOptions {
     /// Whether a node that does not lead the partition forwards the request to the leader.
     pub forward: bool,
     /// The leader of a later term refuses the request; zero means any term. Only a node that forwards a request
-    /// names a term. Over gRPC, such a request may also be refused if it arrives after its timeout.
+    /// names a term.
     pub term: Term,
 }
 

@@ -18,7 +18,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use http::Uri;
 
 use super::caller::OnForcedRelease;
 use super::{CallOptions, Caller};
@@ -41,8 +40,17 @@ pub struct GrpcCaller {
     spawn: Arc<dyn Spawn>,
     connections: Mutex<BTreeMap<String, Arc<Connection>>>,
     listeners: Arc<Listeners>,
-    origin: Uri,
+    target: Target,
     credentials: Credentials,
+}
+
+/// The port of a node to which a caller connects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Target {
+    ClientPort,
+    /// The caller is another node, which forwards requests.
+    #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only a node forwards"))]
+    PeerPort,
 }
 
 /// Those who learn of forced releases.
@@ -82,17 +90,18 @@ impl GrpcCaller {
             spawn,
             connections,
             listeners: Arc::default(),
-            origin: Uri::default(),
+            target: Target::ClientPort,
             credentials,
         }
     }
 
-    /// The same for the requests that a node forwards to the peer ports of other nodes.
+    /// The same for the requests that a node forwards to the peer ports of other nodes. The leader may refuse them if
+    /// they arrive after their timeout.
     #[cfg(feature = "node")]
     #[must_use]
     pub fn between_nodes(clock: Arc<dyn Clock>, spawn: Arc<dyn Spawn>, credentials: Credentials) -> Self {
         Self {
-            origin: Uri::from_static(crate::wire::FORWARDED_PATH),
+            target: Target::PeerPort,
             ..Self::new(clock, spawn, credentials)
         }
     }

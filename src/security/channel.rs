@@ -33,7 +33,7 @@ pub async fn connect(
     address: &str,
     credentials: &Credentials,
     failure: &TlsFailure,
-    configure: fn(Endpoint) -> Endpoint,
+    configure: impl FnOnce(Endpoint) -> Endpoint,
 ) -> Result<Channel, String> {
     let token = credentials.token().map_err(|error| error.to_string())?;
     let bearer = Bearer(token.as_ref().map(header_of).transpose()?);

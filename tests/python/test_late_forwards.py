@@ -13,7 +13,7 @@ from nodes import LONG_MS, TIMEOUT, Cluster, free_address, poll
 
 
 class Relay:
-    """Passes connections on to `target`. The first data that contains `marker` waits for `release`."""
+    """Passes connections on to `target`. The first one that sends `marker` is silent until `release`."""
 
     def __init__(self, address, target):
         self.marker, self.release = None, threading.Event()
@@ -25,19 +25,26 @@ class Relay:
             while True:
                 caller, _ = self.listener.accept()
                 with contextlib.suppress(ConnectionError):
-                    node = socket.create_connection(target)
+                    node, is_silent = socket.create_connection(target), threading.Event()
                     for ends in (caller, node), (node, caller):
-                        threading.Thread(target=self.copy, args=ends, daemon=True).start()
+                        threading.Thread(target=self.copy, args=[*ends, is_silent], daemon=True).start()
 
-    def copy(self, source, sink):
+    def copy(self, source, sink, is_silent):
         with contextlib.suppress(OSError), sink:
             sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while data := source.recv(65536):
-                if (marker := self.marker) and marker in data:
-                    self.marker = None
-                    self.release.wait()
+            while data := self.receive(source, is_silent):
                 sink.sendall(data)
             sink.shutdown(socket.SHUT_RDWR)
+
+    def receive(self, source, is_silent):
+        """The end of the connection waits, too."""
+        data = source.recv(65536)
+        if (marker := self.marker) and marker in data:
+            self.marker = None
+            is_silent.set()
+        if is_silent.is_set():
+            self.release.wait()
+        return data
 
 
 @pytest.fixture
@@ -92,6 +99,16 @@ def test_a_late_unlock_with_a_token_still_frees_the_lock(relayed, name):
     give_up_on(follower, "/v1/unlock", resource=name, owner="a", fencing_token=token)
     relay.release.set()
     poll(lambda: leader.holder(name) is None)
+
+
+def test_a_node_replaces_a_silent_connection_to_the_leader_within_a_short_lease(relayed, name):
+    """Symptom: a firewall dropped one connection. All forwards failed for 7 s, and leases of 6 s ended."""
+    follower, _, relay = relayed
+    follower.post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS)
+    relay.marker = name.encode()
+    # The node repeats a read by itself.
+    reply = follower.send_once("GET", "/v1/lock", params={"resource": name}, headers={"kapu-timeout-ms": "6000"})
+    assert relay.marker is None and reply.ok, reply.text
 
 
 def test_a_refusal_has_the_leader_and_the_time_for_a_second_attempt(cluster, follower, name, partition):

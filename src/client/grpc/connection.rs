@@ -15,7 +15,7 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
 use super::pipeline::{Calls, Outgoing, Pipeline, Place, Sent};
-use super::{GrpcCaller, Listeners};
+use super::{GrpcCaller, Listeners, Target};
 use crate::client::CallOptions;
 use crate::clock::{BoxFuture, Clock};
 use crate::env::Spawn;
@@ -31,7 +31,7 @@ use pb::lock_service_client::LockServiceClient;
 
 /// How long calls get the error of a failed connection attempt instead of a new attempt.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
-/// After this time without data, a keep-alive ping is sent.
+/// After this time without data, a client sends a keep-alive ping.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Without a reply to the ping within this time, the connection is closed.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,7 +41,7 @@ const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 /// The connection to one endpoint, open or not.
 pub struct Connection {
     endpoint: String,
-    origin: Uri,
+    target: Target,
     credentials: Credentials,
     clock: Arc<dyn Clock>,
     spawn: Arc<dyn Spawn>,
@@ -76,7 +76,7 @@ impl Connection {
     pub fn new(endpoint: &str, caller: &GrpcCaller) -> Self {
         Self {
             endpoint: endpoint.to_owned(),
-            origin: caller.origin.clone(),
+            target: caller.target,
             credentials: caller.credentials.clone(),
             clock: Arc::clone(&caller.clock),
             spawn: Arc::clone(&caller.spawn),
@@ -172,7 +172,7 @@ impl Connection {
 
     /// The client of the administration calls, on the connection of `pipeline`.
     pub(super) fn cluster_client(&self, pipeline: &Pipeline) -> ClusterServiceClient<Channel> {
-        ClusterServiceClient::with_origin(pipeline.channel().clone(), self.origin.clone())
+        ClusterServiceClient::with_origin(pipeline.channel().clone(), self.target.origin())
             .max_decoding_message_size(limits::STATUS_BYTES_MAX)
     }
 
@@ -252,17 +252,19 @@ impl Connection {
     }
 
     async fn connect(&self, failure: &TlsFailure) -> Result<Pipeline, Status> {
+        let configure = |endpoint| self.target.configure(endpoint);
         let channel = channel::connect(&self.endpoint, &self.credentials, failure, configure)
             .await
             .map_err(Status::unavailable)?;
         let (writer, requests) = mpsc::channel(limits::PIPELINE_REQUESTS_MAX);
-        let client = LockServiceClient::with_origin(channel.clone(), self.origin.clone());
+        let client = LockServiceClient::with_origin(channel.clone(), self.target.origin());
         let mut client = client.max_decoding_message_size(limits::REPLY_BYTES_MAX);
         let calls = Arc::new(Calls::default());
         let outgoing = Outgoing::new(requests, Arc::clone(&calls), Arc::clone(&self.clock));
         let replies = client.pipeline(outgoing).await?.into_inner();
-        // The node has opened the stream by now. Without this reading, the first deadlines would be far too late.
-        calls.set_stream_time(0, &*self.clock);
+        if self.target == Target::PeerPort {
+            calls.begin_stream_time(self.clock.now_with_suspend());
+        }
         let reader = Arc::clone(&calls).read(replies, Arc::clone(&self.listeners), Arc::clone(&self.clock));
         self.spawn.spawn("client replies", Box::pin(reader));
         Ok(Pipeline::new(channel, writer, calls))
@@ -295,11 +297,26 @@ fn unauthenticated(reason: String) -> CallError {
     RequestError::from(Denied::Unauthenticated(reason)).into()
 }
 
-fn configure(endpoint: Endpoint) -> Endpoint {
-    endpoint
-        .initial_stream_window_size(WINDOW_BYTES)
-        .initial_connection_window_size(WINDOW_BYTES)
-        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-        .keep_alive_while_idle(true)
+impl Target {
+    fn origin(self) -> Uri {
+        match self {
+            Self::ClientPort => Uri::default(),
+            Self::PeerPort => Uri::from_static(wire::FORWARDED_PATH),
+        }
+    }
+
+    /// A client tries another node if an attempt takes too long. A forwarder has only one connection to the leader, so
+    /// it must notice sooner that this one is dead.
+    fn configure(self, endpoint: Endpoint) -> Endpoint {
+        let (interval, timeout) = match self {
+            Self::ClientPort => (KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT),
+            Self::PeerPort => (limits::FORWARD_PING_INTERVAL, limits::PEER_PING_INTERVAL),
+        };
+        endpoint
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES)
+            .http2_keep_alive_interval(interval)
+            .keep_alive_timeout(timeout)
+            .keep_alive_while_idle(true)
+    }
 }

@@ -26,7 +26,6 @@ use crate::error::RequestError;
 use crate::lock::{Outcome, Request};
 use crate::security::channel::Channel;
 use crate::trace::{self, Trace};
-use crate::types::Term;
 use crate::wire::{self, pb};
 
 /// The reply of the node, or a text if this client cannot decode it.
@@ -80,7 +79,8 @@ struct Waiting {
     last_id: u64,
     answers: HashMap<u64, Waiter, BuildHasherDefault<IdHasher>>,
     broken: Option<String>,
-    stream_time: StreamTime,
+    /// `None` unless the stream carries forwarded requests.
+    stream_time: Option<StreamTime>,
 }
 
 /// The client counts the ids itself, so they need no keyed hash. That took 4 % of its instructions.
@@ -200,17 +200,21 @@ impl Outgoing {
         Self { queue, calls, clock }
     }
 
-    /// Zero if the request has no deadline. Only forwarded requests have one.
-    fn stream_deadline_ms(&self, queued: &Queued, timeout_ms: u64) -> u64 {
-        let is_from_node = queued.options.term != Term::default();
-        let is_harmful = matches!(&queued.request, Request::Command(command) if command.is_harmful_when_late());
-        if !is_from_node || !is_harmful || timeout_ms == 0 {
-            return 0;
+    fn encode(&self, next: Queued, stream_time: Option<StreamTime>) -> pb::PipelineRequest {
+        let timeout = next.deadline.saturating_sub(self.clock.now());
+        let request = wire::encode_request(next.id, &next.request, timeout);
+        let is_harmful = matches!(&next.request, Request::Command(command) if command.is_harmful_when_late());
+        let deadline_ms = stream_time
+            .filter(|_| is_harmful && request.timeout_ms > 0)
+            .map(|time| time.deadline_ms(self.clock.now_with_suspend(), request.timeout_ms));
+        pb::PipelineRequest {
+            cluster_id: next.options.cluster.0,
+            forward: next.options.forward,
+            term: next.options.term.0,
+            stream_deadline_ms: deadline_ms.unwrap_or_default(),
+            traceparent: next.trace.map(|trace| trace.to_string()).unwrap_or_default(),
+            ..request
         }
-        self.calls
-            .lock()
-            .stream_time
-            .deadline_ms(self.clock.now_with_suspend(), timeout_ms)
     }
 }
 
@@ -222,18 +226,15 @@ impl Stream for Outgoing {
             let Some(next) = ready!(self.queue.poll_recv(context)) else {
                 return Poll::Ready(None);
             };
-            if self.calls.leaves(next.id) {
-                let timeout = next.deadline.saturating_sub(self.clock.now());
-                let request = wire::encode_request(next.id, &next.request, timeout);
-                return Poll::Ready(Some(pb::PipelineRequest {
-                    cluster_id: next.options.cluster.0,
-                    forward: next.options.forward,
-                    term: next.options.term.0,
-                    stream_deadline_ms: self.stream_deadline_ms(&next, request.timeout_ms),
-                    traceparent: next.trace.map(|trace| trace.to_string()).unwrap_or_default(),
-                    ..request
-                }));
-            }
+            let mut waiting = self.calls.lock();
+            // If the call has given up, its request must not be sent.
+            let Some(waiter) = waiting.answers.get_mut(&next.id) else {
+                continue;
+            };
+            waiter.sent = Sent::Yes;
+            let stream_time = waiting.stream_time;
+            drop(waiting);
+            return Poll::Ready(Some(self.encode(next, stream_time)));
         }
     }
 }
@@ -262,10 +263,12 @@ impl Calls {
         self.fail(reason);
     }
 
-    /// Records that the stream has been open at the node for at least `leader_ms`.
-    pub fn set_stream_time(&self, leader_ms: u64, clock: &dyn Clock) {
-        let received_at = clock.now_with_suspend();
-        self.lock().stream_time = StreamTime { leader_ms, received_at };
+    /// Enables deadlines. The node must have opened the stream before `now`.
+    pub fn begin_stream_time(&self, now: Duration) {
+        self.lock().stream_time = Some(StreamTime {
+            leader_ms: 0,
+            received_at: now,
+        });
     }
 
     fn register(calls: &Arc<Self>) -> Result<Call, String> {
@@ -286,29 +289,21 @@ impl Calls {
         })
     }
 
-    /// Marks the request of call `id` as sent. Returns false if the call has given up: then the request must not be
-    /// sent.
-    fn leaves(&self, id: u64) -> bool {
-        match self.lock().answers.get_mut(&id) {
-            Some(waiter) => {
-                waiter.sent = Sent::Yes;
-                true
-            }
-            None => false,
-        }
-    }
-
     /// Passes a reply to its call. An unknown id belongs to a call that gave up.
     fn answered(&self, reply: pb::PipelineReply, clock: &dyn Clock) {
-        if reply.stream_time_ms > 0 {
-            self.set_stream_time(reply.stream_time_ms, clock);
-        }
+        let reading = (reply.stream_time_ms > 0).then(|| StreamTime {
+            leader_ms: reply.stream_time_ms,
+            received_at: clock.now_with_suspend(),
+        });
         let (id, answer) = wire::decode_reply(reply);
         let answer = answer.map_err(|error| error.to_string());
-        let waiting = self.lock().answers.remove(&id);
-        if let Some(waiting) = waiting {
+        let mut waiting = self.lock();
+        waiting.stream_time = reading.or(waiting.stream_time);
+        let waiter = waiting.answers.remove(&id);
+        drop(waiting);
+        if let Some(waiter) = waiter {
             // The send fails if the call gives up at the same moment.
-            let _ = waiting.answer.send(answer);
+            let _ = waiter.answer.send(answer);
         }
     }
 

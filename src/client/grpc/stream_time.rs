@@ -19,7 +19,7 @@ const DRIFT_DIVISOR: u64 = 500;
 const TRAVEL_MS_MIN: u64 = 100;
 
 /// One reading of the leader's time.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub struct StreamTime {
     /// How long the stream had been open at the leader.
     pub leader_ms: u64,
