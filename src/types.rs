@@ -313,6 +313,14 @@ pub enum InvalidInput {
     /// A request keeps too many holds alive.
     #[error("the holds to keep alive have {0} bytes; send at most {max} in one request", max = limits::KEPT_ALIVE_BYTES_MAX)]
     ManyHolds(usize),
+    /// The owner is a session that is not in the partition of the lock.
+    #[error(
+        "the owner is a session of another partition; this lock is in partition {0}, so use a session whose name begins with {SESSION_PREFIX}{0}/"
+    )]
+    SessionPartition(PartitionId),
+    /// The owner in an extension is a session.
+    #[error("a lock of a session cannot be extended alone; extend the session itself, with the owner that opened it")]
+    SessionExtension,
     /// The request has no known operation; a newer client may have sent it.
     #[error("the request has no operation that this node supports; the client may be newer than the node")]
     NoOperation,

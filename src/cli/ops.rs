@@ -256,10 +256,6 @@ pub async fn extend(args: ExtendArgs, client: &Client, output: Output) -> Result
     let outcome = client.request(Request::Command(command)).await?;
     if matches!(outcome, Outcome::Paused { .. }) {
         note("the lease was not extended. During the pause after a recovery or a restore, give --token");
-    } else if let Some(session) = args.owner.session() {
-        note(format_args!(
-            "a lock of a session cannot be extended alone; extend {session}, with the owner that opened the session"
-        ));
     }
     report(&args.name, Some(&args.owner), outcome, output)
 }

@@ -13,7 +13,7 @@ use crate::node::NodeHandle;
 use crate::partition::watches::KeptEvent;
 use crate::partition::{self, Watched};
 use crate::trace;
-use crate::types::{ClusterId, FeatureLevel, InvalidInput, PartitionId, Permits, Revision, Term};
+use crate::types::{ClusterId, FeatureLevel, InvalidInput, PartitionId, Permits, Resource, Revision, Term};
 use crate::wire::lock;
 
 use super::keep_alive;
@@ -82,7 +82,8 @@ impl LockHandle {
                 }
             }
             Request::Command(command) => {
-                if let Err(error) = check_limits(&command, self.0.config()) {
+                if let Err(error) = check_limits(&command, self.0.config()).and_then(|()| self.check_session(&command))
+                {
                     return reply(Err(error.into()));
                 }
                 let (partition, timeout) = (
@@ -104,6 +105,26 @@ impl LockHandle {
                 });
             }
             Request::Watch(watch) => self.watch(watch, timeout, translated(reply)),
+        }
+    }
+
+    /// Refuses what a session can never do. The answer of the lock table would mean that the session or its lock has
+    /// ended.
+    fn check_session(&self, command: &Command) -> Result<(), InvalidInput> {
+        match command {
+            Command::Extend { owner, .. } if owner.session().is_some() => Err(InvalidInput::SessionExtension),
+            // A node without a cluster may not know the number of partitions.
+            Command::Lock(wanted)
+                if let Some(session) = wanted.owner.session()
+                    && self.0.cluster().is_some() =>
+            {
+                let partition = wanted.resource.partition(self.0.partitions());
+                match Resource::new(session)?.partition(self.0.partitions()) == partition {
+                    true => Ok(()),
+                    false => Err(InvalidInput::SessionPartition(partition)),
+                }
+            }
+            _ => Ok(()),
         }
     }
 

@@ -82,6 +82,8 @@ fn encode_input(input: &InvalidInput) -> pb::InvalidInput {
         InvalidInput::InfoAboveSetting(limit) => (Kind::LongInfo, (limit as u64).saturating_add(1)),
         InvalidInput::LongDelay(delay_ms) => (Kind::LongDelay, delay_ms.into()),
         InvalidInput::ManyHolds(bytes) => (Kind::ManyHolds, bytes as u64),
+        InvalidInput::SessionPartition(partition) => (Kind::SessionPartition, partition.0.into()),
+        InvalidInput::SessionExtension => (Kind::SessionExtension, 0),
         InvalidInput::NoOperation => (Kind::NoOperation, 0),
     };
     pb::InvalidInput {
@@ -144,6 +146,8 @@ fn decode_input(input: pb::InvalidInput, limit: u64) -> Result<InvalidInput, Dec
         Kind::ManyPermits => InvalidInput::ManyPermits(number),
         Kind::LongDelay => InvalidInput::LongDelay(number),
         Kind::ManyHolds => InvalidInput::ManyHolds(length),
+        Kind::SessionPartition => InvalidInput::SessionPartition(PartitionId(number)),
+        Kind::SessionExtension => InvalidInput::SessionExtension,
         Kind::NoOperation => InvalidInput::NoOperation,
     })
 }

@@ -553,9 +553,19 @@ def test_the_command_list_waits_for_a_node_that_restarts(tmp_path, name, threads
         assert name in listed.result()
 
 
-def test_try_lock_explains_an_owner_that_names_no_open_session(follower, name):
-    assert "no such session" in kapu("try-lock", name, "--owner=.session/0/x", "--endpoints", follower.address, code=1)
-    assert "no such session" in lock(follower, name, ".session/0/x").json()["detail"]
+def test_try_lock_explains_an_owner_that_names_no_open_session(follower, name, partition):
+    session = f".session/{partition}/x"
+    assert "no such session" in kapu("try-lock", name, "--owner", session, "--endpoints", follower.address, code=1)
+    assert "no such session" in lock(follower, name, session).json()["detail"]
+
+
+def test_a_session_of_another_partition_is_refused_with_the_right_partition(follower, name, partition):
+    """Symptom: the reply said to open the session, which was open."""
+    session, advice = f".session/{partition + 1}/{name}", f"begins with .session/{partition}/"
+    success(lock(follower, session, "a"))
+    reply = lock(follower, name, session)
+    assert problem(reply) == (400, "invalid-input") and advice in reply.text
+    assert advice in kapu("try-lock", name, "--owner", session, "--endpoints", follower.address, code=2)
 
 
 def test_extend_explains_that_a_session_renews_its_locks(follower, name, partition):
@@ -564,6 +574,6 @@ def test_extend_explains_that_a_session_renews_its_locks(follower, name, partiti
     success(lock(follower, session, "a"))
     success(lock(follower, name, session))
     reply = follower.post("/v1/extend", resource=name, owner=session, ttl_ms=LONG_MS)
-    assert problem(reply) == (400, "invalid-input") and f"extend the resource {session}" in reply.text
+    assert problem(reply) == (400, "invalid-input") and "extend the session itself" in reply.text
     flags = ["--owner", session, "--ttl=1m", "--endpoints", follower.address]
-    assert f"extend {session}" in kapu("extend", name, *flags, code=1)
+    assert "extend the session itself" in kapu("extend", name, *flags, code=2)

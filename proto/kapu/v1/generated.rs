@@ -576,7 +576,7 @@ pub mod failure {
 pub struct InvalidInput {
     #[prost(enumeration = "invalid_input::Kind", tag = "1")]
     pub kind: i32,
-    /// The length in bytes, the time in milliseconds, or the number of permits.
+    /// The length in bytes, the time in milliseconds, the number of permits, or the partition of the lock.
     #[prost(uint64, tag = "2")]
     pub value: u64,
 }
@@ -607,6 +607,8 @@ pub mod invalid_input {
         LongDelay = 9,
         ManyHolds = 10,
         BadIdentity = 11,
+        SessionPartition = 12,
+        SessionExtension = 13,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -627,6 +629,8 @@ pub mod invalid_input {
                 Self::LongDelay => "KIND_LONG_DELAY",
                 Self::ManyHolds => "KIND_MANY_HOLDS",
                 Self::BadIdentity => "KIND_BAD_IDENTITY",
+                Self::SessionPartition => "KIND_SESSION_PARTITION",
+                Self::SessionExtension => "KIND_SESSION_EXTENSION",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -644,6 +648,8 @@ pub mod invalid_input {
                 "KIND_LONG_DELAY" => Some(Self::LongDelay),
                 "KIND_MANY_HOLDS" => Some(Self::ManyHolds),
                 "KIND_BAD_IDENTITY" => Some(Self::BadIdentity),
+                "KIND_SESSION_PARTITION" => Some(Self::SessionPartition),
+                "KIND_SESSION_EXTENSION" => Some(Self::SessionExtension),
                 _ => None,
             }
         }

@@ -16,7 +16,6 @@ use super::{Json, Node, answer, respond};
 use crate::client::ClientError;
 use crate::clock::{Clock, SystemClock, millis};
 use crate::lock::{Acquire, Outcome};
-use crate::types::Owner;
 use crate::wire::pb;
 
 #[derive(Deserialize, ToSchema)]
@@ -167,13 +166,6 @@ fn extended(outcome: Outcome) -> Result<Extended, Outcome> {
 /// After the errors 404 and 409, the lock is lost.
 #[utoipa::path(post, path = "/v1/extend", request_body = Extend, responses((status = OK, body = Extended)))]
 pub async fn extend(Extension(entrance): Node, Json(body): Json<Extend>) -> Result<Response, Problem> {
-    // The lock table would answer `InvalidOwner`, and the status 409 means that the lock is lost.
-    if let Some(session) = Owner::new(body.owner.as_bytes())?.session() {
-        let detail = format!(
-            "a lock of a session cannot be extended alone; extend the resource {session}, with the owner that opened the session. GET /v1/lock shows whether the session still holds this lock"
-        );
-        return Err(Problem::new(Kind::InvalidInput, detail));
-    }
     let request = pb::ExtendRequest {
         resource: body.resource,
         owner: body.owner.into(),

@@ -219,7 +219,7 @@ pub fn outcome() -> impl Strategy<Value = Outcome> {
 
 pub fn error() -> impl Strategy<Value = RequestError> {
     let input =
-        (0..12, any::<usize>(), any::<u64>(), any::<u32>()).prop_map(|(kind, length, ttl_ms, number)| match kind {
+        (0..14, any::<usize>(), any::<u64>(), any::<u32>()).prop_map(|(kind, length, ttl_ms, number)| match kind {
             0 => InvalidInput::EmptyResource,
             1 => InvalidInput::LongResource(length),
             2 => InvalidInput::EmptyOwner,
@@ -231,6 +231,8 @@ pub fn error() -> impl Strategy<Value = RequestError> {
             8 => InvalidInput::ManyHolds(length),
             9 => InvalidInput::PermitsAboveSetting(number.max(1)),
             10 => InvalidInput::InfoAboveSetting(length.max(1)),
+            11 => InvalidInput::SessionPartition(PartitionId(number)),
+            12 => InvalidInput::SessionExtension,
             _ => InvalidInput::NoOperation,
         });
     let leader = (1..=u64::MAX, ".{0,30}").prop_map(|(node, address)| LeaderHint {
