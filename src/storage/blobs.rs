@@ -102,6 +102,13 @@ pub trait Blobs: Debug + Send + Sync {
     /// The epoch that the file had when it was opened; zero if it was new. If the node has started later than that, the
     /// file was lost, or replaced by an older one.
     fn last_epoch(&self) -> u64;
+    /// Checks the space for the blob after the last one, before [`Blobs::start`], which repairs it.
+    ///
+    /// # Errors
+    /// [`StorageError::Corrupt`] if it is damaged. It may have contained an acknowledged blob.
+    fn check_end(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
     /// Begins an epoch, and stores it. It is the number of this start of the node, so it grows. After this, the blobs
     /// that were found at the start are durable: the earlier process may have ended between a write and its sync.
     ///

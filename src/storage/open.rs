@@ -36,7 +36,8 @@ use crate::raft::Membership;
 use crate::types::{ClusterId, Incarnation, NodeId, PartitionId, PastLife, StorageId};
 pub(crate) use checks::fit_log;
 use checks::{
-    DeferredLoss, check_commits, check_copy, check_epoch, check_last_stop, check_marks, check_no_engine, check_receipt,
+    DeferredLoss, check_commits, check_copy, check_end, check_epoch, check_last_stop, check_marks, check_no_engine,
+    check_receipt,
 };
 pub use options::{Options, Purpose};
 
@@ -358,9 +359,10 @@ fn open_log(
         let blobs = LogFile::open_blobs(&*env.disk, log, &transaction, (storage_id, starts == 0), engine)?;
         // A recovery needs everything up to the last start, with the token skips of earlier recoveries.
         check_epoch(log, &*blobs, starts).map_err(|error| loss.explain(error))?;
-        let at_last_start = meta.lives()?.last().map_or(0, |life| life.commits);
-        check_commits(&*blobs, LOG_FILE, at_last_start)?;
         let last_run = LastRun::open(log, &transaction)?;
+        loss.defer(check_end(&*blobs, &last_run, starts))?;
+        let at_last_start = meta.lives()?.last().map_or(0, |life| life.commits);
+        check_commits(&*blobs, LOG_FILE, at_last_start).map_err(|error| loss.explain(error))?;
         loss.defer(check_last_stop(&*blobs, &last_run))?;
         let file = env.disk.directory().map(|directory| directory.join(engine.file()));
         let blobs_created = file.and_then(|file| created_us(&file));

@@ -12,9 +12,9 @@
 //!
 //! Sectors are numbered without gaps in the order of writing, and the epoch grows at each start. So after a crash, each
 //! sector of the last blob is either complete, or still has its earlier content, which has other numbers. If a sector
-//! has its earlier content, the write was interrupted and never acknowledged, so the blob is dropped. The file is
-//! refused in two cases: a sector has any other content, or the file contains a later blob. A later blob proves that
-//! this one was acknowledged.
+//! has its earlier content, the write was interrupted and never acknowledged, so the blob is dropped. If a sector has
+//! any other content, the blob may have been acknowledged: [`Blobs::check_end`] fails. If the file contains a later
+//! blob, this one was certainly acknowledged, and the file cannot be opened.
 //!
 //! A blob is never split. If it does not fit before the end of the file, it goes to the start, if there is room;
 //! otherwise the file grows. New space is filled with valid sectors first, so zeros are always damage. The first sector
@@ -65,6 +65,8 @@ pub struct Ring {
     file: NamedFile,
     storage_id: StorageId,
     last_epoch: u64,
+    /// The positions of damaged sectors where a blob after the last one would be.
+    damaged_end: Vec<u64>,
     state: Mutex<State>,
 }
 
@@ -91,6 +93,14 @@ enum Found<'s> {
     Damaged,
 }
 
+/// Why there is no blob at a place.
+enum NoBlob {
+    /// It was never written completely.
+    Unwritten,
+    /// The sector at this position is damaged.
+    Damaged(u64),
+}
+
 impl Ring {
     /// Reads the blobs from `first` on. The file of a new data directory is empty.
     ///
@@ -101,6 +111,7 @@ impl Ring {
             file,
             storage_id,
             last_epoch: 0,
+            damaged_end: Vec::new(),
             state: Mutex::new(State {
                 epoch: 0,
                 next: first,
@@ -109,7 +120,7 @@ impl Ring {
             }),
         };
         ring.last_epoch = ring.read_head()?;
-        ring.find_blobs()?;
+        ring.damaged_end = ring.find_blobs()?;
         ring.check_rest()?;
         Ok(ring)
     }
@@ -184,17 +195,23 @@ impl Ring {
         self.file.sync_data()
     }
 
-    /// Builds the list of blobs. A blob follows the last one directly, or is at the start of the file.
-    fn find_blobs(&self) -> Result<(), StorageError> {
+    /// Builds the list of blobs. A blob follows the last one directly, or is at the start of the file. Returns the
+    /// positions of the damaged sectors at the end of the list.
+    fn find_blobs(&self) -> Result<Vec<u64>, StorageError> {
         loop {
-            let next = self.lock().next;
-            let places = [next.position, Place::FIRST.position].map(|position| Place { position, ..next });
-            let found = match self.read_blob(places[0])? {
-                Some(blob) => Some((places[0], blob)),
-                None => self.read_blob(places[1])?.map(|blob| (places[1], blob)),
-            };
+            let (next, mut found, mut damaged) = (self.lock().next, None, Vec::new());
+            for place in [next.position, Place::FIRST.position].map(|position| Place { position, ..next }) {
+                match self.read_blob(place)? {
+                    Ok(blob) => {
+                        found = Some((place, blob));
+                        break;
+                    }
+                    Err(NoBlob::Damaged(position)) => damaged.push(position),
+                    Err(NoBlob::Unwritten) => {}
+                }
+            }
             let Some((place, blob)) = found else {
-                return Ok(());
+                return Ok(damaged);
             };
             self.lock().push(place, blob.len());
         }
@@ -224,6 +241,7 @@ impl Ring {
             for (position, sector) in (start..).zip(self.read_raw(start, SEARCH.min(end - start))?.chunks(SECTOR)) {
                 let is_later = seq_of(sector) > next.seq || seq_of(sector) == next.seq && position >= length;
                 if is_later && self.is_intact(sector) {
+                    self.check_end()?;
                     return Err(self.file.corrupt(format!("blob {} is missing", next.seq)));
                 }
             }
@@ -231,31 +249,31 @@ impl Ring {
         Ok(())
     }
 
-    /// The blob that should be at `place`; `None` if it was never written completely.
-    fn read_blob(&self, place: Place) -> Result<Option<Vec<u8>>, StorageError> {
+    /// The blob that should be at `place`.
+    fn read_blob(&self, place: Place) -> Result<Result<Vec<u8>, NoBlob>, StorageError> {
         let Some(first) = self.read_sectors(place.position, 1)? else {
-            return Ok(None);
+            return Ok(Err(NoBlob::Unwritten));
         };
         let (epoch, start) = match self.inspect(&first, place.seq, place.first_sector) {
             Found::Expected { epoch, payload } => (epoch, payload),
-            Found::Earlier => return Ok(None),
-            Found::Damaged => return Err(self.damaged(place)),
+            Found::Earlier => return Ok(Err(NoBlob::Unwritten)),
+            Found::Damaged => return Ok(Err(NoBlob::Damaged(place.position))),
         };
         let (length, start) = start.split_at(HEADER);
         let length = u32::from_le_bytes(length.try_into().expect("a length has four bytes")) as usize;
         let Some(rest) = self.read_sectors(place.position + 1, sectors(length) - 1)? else {
-            return Ok(None);
+            return Ok(Err(NoBlob::Unwritten));
         };
         let mut blob = start.to_vec();
-        for (number, sector) in (place.first_sector + 1..).zip(rest.chunks(SECTOR)) {
-            match self.inspect(sector, place.seq, number) {
+        for (offset, sector) in (1..).zip(rest.chunks(SECTOR)) {
+            match self.inspect(sector, place.seq, place.first_sector + offset) {
                 Found::Expected { epoch: other, payload } if other == epoch => blob.extend(payload),
-                Found::Expected { .. } | Found::Earlier => return Ok(None),
-                Found::Damaged => return Err(self.damaged(place)),
+                Found::Expected { .. } | Found::Earlier => return Ok(Err(NoBlob::Unwritten)),
+                Found::Damaged => return Ok(Err(NoBlob::Damaged(place.position + offset))),
             }
         }
         blob.truncate(length);
-        Ok(Some(blob))
+        Ok(Ok(blob))
     }
 
     /// The first parts that one read can get, and the positions of their sectors with all sectors in between.
@@ -335,6 +353,13 @@ impl Blobs for Ring {
         self.last_epoch
     }
 
+    fn check_end(&self) -> Result<(), StorageError> {
+        match self.damaged_end.is_empty() {
+            true => Ok(()),
+            false => Err(self.damaged(self.lock().next)),
+        }
+    }
+
     fn start(&self, epoch: u64) -> Result<(), StorageError> {
         assert!(epoch > 0, "epochs begin with 1");
         self.lock().epoch = epoch;
@@ -343,6 +368,10 @@ impl Blobs for Ring {
         }
         self.write_head()?;
         self.rewrite_last()?;
+        for position in &self.damaged_end {
+            self.file
+                .write(position * SECTOR as u64, &self.encode(UNUSED, 0, &[]))?;
+        }
         self.file.sync_data()
     }
 
@@ -383,7 +412,7 @@ impl Blobs for Ring {
     fn read(&self, seq: u64) -> Result<Option<Vec<u8>>, StorageError> {
         let Some(place) = self.place(seq) else { return Ok(None) };
         let blob = self.read_blob(place)?;
-        blob.map(Some).ok_or_else(|| self.damaged(place))
+        blob.map(Some).map_err(|_| self.damaged(place))
     }
 
     fn read_parts(&self, parts: &[Part]) -> Result<Vec<Vec<u8>>, StorageError> {

@@ -43,6 +43,11 @@ impl<'t> LastRun<'t> {
         Ok(self.get(LAST_BLOB)?.unwrap_or_default())
     }
 
+    /// Whether the last run has stopped cleanly, with this blob as its last one.
+    pub fn stopped_at(&self, last_blob: u64) -> Result<bool, StorageError> {
+        Ok(self.get(IS_RUNNING)?.is_none() && self.get(LAST_BLOB)? == Some(last_blob))
+    }
+
     /// Whether the directory is a copy of one that was not stopped cleanly. `created` is the time at which the file of
     /// the blobs was created, if the file system knows it.
     pub fn is_copy(&self, created: Option<u64>) -> Result<bool, StorageError> {

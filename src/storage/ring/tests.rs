@@ -212,9 +212,29 @@ fn a_damaged_blob_is_an_error_even_if_it_is_the_last_one() {
         (1..=3).for_each(|seq| ring.append(seq, &blob(seq, 1000)).unwrap());
         ring.file.write((1 + position) * SECTOR as u64, damage).unwrap();
         drop(ring);
-        let error = find(&disk, Place::FIRST).unwrap_err();
+        let found = find(&disk, Place::FIRST);
+        assert_eq!(found.is_ok(), position == 6, "only the last blob may be given up");
+        let error = found.and_then(|ring| ring.check_end()).unwrap_err();
         let reason = format!("log is corrupt: blob {} is damaged", position / 3 + 1);
         assert!(error.to_string().contains(&reason), "{error}");
+    }
+}
+
+#[test]
+fn a_start_repairs_the_space_behind_the_last_blob() {
+    // The first blob is removed, the second is intact. So the third one may begin at position 1 or 7.
+    for position in [1, 7, 8] {
+        let disk = MemoryDisk::default();
+        let ring = open(&disk, Place::FIRST, 1);
+        let last = if position == 1 { 2 } else { 3 };
+        (1..=last).for_each(|seq| ring.append(seq, &blob(seq, 1000)).unwrap());
+        let first = ring.place(2).unwrap();
+        ring.file.write(position * SECTOR as u64, &[0xAB]).unwrap();
+        drop(ring);
+        assert!(find(&disk, first).unwrap().check_end().is_err());
+        drop(open(&disk, first, 2));
+        let ring = find(&disk, first).unwrap();
+        assert_eq!((ring.check_end(), ring.seqs()), (Ok(()), 2..3));
     }
 }
 
