@@ -22,6 +22,7 @@ mod grpc;
 mod health;
 mod host;
 mod kahuna;
+mod large_replies;
 mod metrics;
 mod owner;
 mod page;

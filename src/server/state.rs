@@ -26,6 +26,7 @@ struct Shared {
     waiters: OnceLock<Arc<Semaphore>>,
     stream_permits: OnceLock<Arc<Semaphore>>,
     lease_permits: OnceLock<Arc<Semaphore>>,
+    reply_permits: OnceLock<Arc<Semaphore>>,
 }
 
 /// Creates the semaphore at its first use. Most connections need none.
@@ -91,6 +92,11 @@ impl ConnectionState {
     /// See [`limits::CONNECTION_LEASE_REQUESTS_MAX`].
     pub fn lease_permits(&self) -> Arc<Semaphore> {
         permits(&self.0.lease_permits, limits::CONNECTION_LEASE_REQUESTS_MAX)
+    }
+
+    /// See [`limits::CONNECTION_LARGE_REPLIES_MAX`].
+    pub fn reply_permits(&self) -> Arc<Semaphore> {
+        permits(&self.0.reply_permits, limits::CONNECTION_LARGE_REPLIES_MAX)
     }
 
     fn clients(&self) -> MutexGuard<'_, BTreeMap<Identity, Arc<Authenticated>>> {

@@ -1,5 +1,6 @@
-"""The limits that an operator can lower, with a real node."""
+"""The limits of a real node."""
 
+import socket
 import uuid
 
 import grpc
@@ -106,3 +107,54 @@ def test_a_keep_alive_that_a_limit_refuses_still_renews_the_locks(tmp_path):
         poll(is_renewed)
         node.post("/v1/unlock", resource=".session/2/a", owner=f"lease {lease} in 2")
         assert keep_alive().TTL == 600
+
+
+def test_a_page_of_large_items_ends_early(follower, name):
+    names = [f"{name}/{number:03}" for number in range(130)]
+    for each in names:
+        assert lock(follower, each, info="x" * 4096).ok
+    first = follower.get("/v1/locks", prefix=name).json()
+    rest = follower.get("/v1/locks", prefix=name, after=first["next"]).json()
+    assert rest["items"] and rest["next"] is None
+    assert [item["resource"] for item in first["items"] + rest["items"]] == names
+    for each in names:
+        follower.post("/v1/unlock", resource=each, owner="x")
+
+
+class Unread:
+    """A connection of HTTP/2 whose window for bodies is closed."""
+
+    HEADERS, RESET, SETTINGS = 1, 3, 4
+    STATUS_200 = 0x88
+
+    def __init__(self, node):
+        self.address, self.stream = node.address, -1
+        self.socket = socket.create_connection(node.address.split(":"), TIMEOUT)
+        self.received = self.socket.makefile("rb")
+        self.socket.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+        self.send(self.SETTINGS, 0, 0, b"\0\4" + bytes(4))
+
+    def send(self, kind, flags, stream, payload):
+        self.socket.sendall(len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload)
+
+    def succeeds(self, path):
+        self.stream += 2
+        headers = {":method": "GET", ":scheme": "http", ":path": path, ":authority": self.address}
+        headers["kapu-timeout-ms"] = "3000"
+        block = "".join(f"\0{chr(len(key))}{key}{chr(len(value))}{value}" for key, value in headers.items())
+        self.send(self.HEADERS, 5, self.stream, block.encode())
+        while True:
+            head = self.received.read(9)
+            payload = self.received.read(int.from_bytes(head[:3]))
+            if head[3] == self.HEADERS:
+                return payload[0] == self.STATUS_200
+
+
+def test_unread_lists_block_only_the_large_replies_of_their_connection(node):
+    """Symptom: 250 unread lists of one connection took 1.2 GiB."""
+    unread = Unread(node)
+    with unread.socket, unread.received:
+        assert [unread.succeeds("/v1/locks") for _ in range(33)] == [True] * 32 + [False]
+        assert unread.succeeds("/livez") and node.get("/v1/locks").ok
+        unread.send(Unread.RESET, 0, 1, bytes(4))
+        assert unread.succeeds("/v1/locks")

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
-use axum::{Extension, Router};
+use axum::{Extension, Router, middleware};
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use prometheus_client::encoding::text::encode;
@@ -18,7 +18,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
-use super::Entrance;
+use super::{Entrance, large_replies};
 use crate::metrics::Metrics;
 use crate::node::NodeHandle;
 use crate::raft::Role;
@@ -32,7 +32,7 @@ pub use requests::{OutcomeLabel, Timer};
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 pub fn router() -> Router {
-    Router::new().route("/metrics", get(scrape))
+    Router::new().route("/metrics", get(scrape).layer(middleware::from_fn(large_replies::limit)))
 }
 
 async fn scrape(Extension(entrance): Extension<Entrance>) -> Response {

@@ -6,9 +6,9 @@
 mod cluster;
 mod locks;
 
-use axum::Router;
 use axum::response::{Html, IntoResponse};
 use axum::routing::{get, post};
+use axum::{Router, middleware};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY};
 use ring::digest::{SHA256, digest};
@@ -24,13 +24,15 @@ const SCRIPT: &str = concat!(
 );
 
 pub fn router() -> Router {
+    let large = middleware::from_fn(super::large_replies::limit);
     Router::new()
         .route("/page/cluster", get(cluster::show))
-        .route("/page/transfer-leader", post(cluster::transfer_leader))
         .route("/page/locks", get(locks::overview))
         .route("/page/lock", get(locks::details))
-        .route_layer(axum::middleware::from_fn(super::rest::read_headers))
-        .route("/", get(page))
+        .route_layer(large.clone())
+        .route("/page/transfer-leader", post(cluster::transfer_leader))
+        .route_layer(middleware::from_fn(super::rest::read_headers))
+        .route("/", get(page).layer(large))
 }
 
 /// Clients choose the texts that the page shows. So the browser may run only our script, and may never parse a text as

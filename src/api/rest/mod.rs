@@ -23,10 +23,11 @@ use serde::Serialize;
 use utoipa::openapi::RefOr;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::{IntoParams, OpenApi};
-use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouterExt as _};
 use utoipa_axum::routes;
 
 use super::entrance::{Answered, CLUSTER_KEY, Entrance, LEADER_KEY};
+use super::large_replies;
 use crate::clock::millis;
 use crate::lock::{self, Outcome};
 use crate::service::TIMEOUT_DEFAULT;
@@ -67,6 +68,7 @@ struct Headers {
 }
 
 pub fn router() -> Router {
+    let large = middleware::from_fn(large_replies::limit);
     let (router, mut description) = OpenApiRouter::with_openapi(Description::openapi())
         .routes(routes!(commands::lock, queries::get))
         .routes(routes!(commands::extend))
@@ -74,9 +76,9 @@ pub fn router() -> Router {
         .routes(routes!(commands::set_info))
         .routes(routes!(commands::unlock))
         .routes(routes!(commands::force_release))
-        .routes(routes!(queries::list))
+        .routes(routes!(queries::list).layer(large.clone()))
         .routes(routes!(watch::watch))
-        .routes(routes!(cluster::status))
+        .routes(routes!(cluster::status).layer(large.clone()))
         .split_for_parts();
     let errors = problem::describe(&mut description);
     let paths = description.paths.paths.values_mut();
@@ -99,7 +101,10 @@ pub fn router() -> Router {
     router
         .route("/v1/terraform/{*resource}", any(terraform::answer))
         .route_layer(middleware::from_fn(read_headers))
-        .route("/openapi.json", get(async move || Json(&*description).into_response()))
+        .route(
+            "/openapi.json",
+            get(async move || Json(&*description).into_response()).layer(large),
+        )
 }
 
 /// Applies the headers that each call may have.

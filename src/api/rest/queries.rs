@@ -9,7 +9,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::extract::Params;
 use super::problem::{Kind, Problem};
 use super::{Json, Node, answer};
-use crate::limits::PAGE_ITEMS_MAX;
+use crate::limits::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
 use crate::lock::{self, ListRange, Outcome, Query, Request};
 use crate::types::{Resource, check_prefix};
 
@@ -106,7 +106,7 @@ pub struct List {
 
 #[derive(Serialize, ToSchema)]
 pub struct Page {
-    /// Up to `limit`, ordered by the names of their locks.
+    /// Up to `limit`, ordered by the names of their locks. Fewer if they are large.
     items: Vec<Item>,
     /// If there may be more items: the value of `after` for the next page.
     next: Option<String>,
@@ -137,18 +137,22 @@ pub async fn list(Extension(entrance): Node, Params(params): Params<List>) -> Re
         prefix: check_prefix(&params.prefix)?,
         after: after.as_deref().map(decode_after).transpose()?,
     };
-    let (mut list, mut items) = (entrance.proxy().client().list_range(range).await?, Vec::new());
-    while items.len() < limit
-        && let Some(item) = list.next_shown().await?
+    let mut list = entrance.proxy().client().list_range(range).await?;
+    let (mut items, mut bytes, mut next) = (Vec::new(), 0, None);
+    while next.is_none()
+        && let Some(listed) = list.next_shown().await?
     {
-        items.push(Item {
-            resource: item.resource.to_string(),
-            number: item.number,
-            permits: item.permits.0,
-            holder: item.holder.into(),
-        });
+        let item = Item {
+            resource: listed.resource.to_string(),
+            number: listed.number,
+            permits: listed.permits.0,
+            holder: listed.holder.into(),
+        };
+        bytes += item.resource.len() + item.holder.owner.len() + item.holder.info.len();
+        let is_full = items.len() + 1 == limit || bytes >= PAGE_BYTES_MAX;
+        next = is_full.then(|| encode_after(&item));
+        items.push(item);
     }
-    let next = items.get(limit - 1).map(encode_after);
     Ok(Json(Page { items, next }))
 }
 
