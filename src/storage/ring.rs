@@ -20,6 +20,8 @@
 //! otherwise the file grows. New space is filled with valid sectors first, so zeros are always damage. The first sector
 //! of the file belongs to no blob: it has the epoch of the last start, and the number of sectors that were filled.
 
+mod start;
+
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -37,8 +39,6 @@ const PAYLOAD: usize = SECTOR - 32;
 const HEADER: usize = 4;
 /// The file grows by multiples of this number of sectors: 128 KiB.
 const GROWTH: u64 = 256;
-/// The number of sectors that are read together to search the file.
-const SEARCH: u64 = 2048;
 /// Parts of blobs are read together if at most this number of sectors is between them: 16 KiB.
 const GAP_MAX: u64 = 32;
 /// The maximum number of sectors in such a read: 1 MiB.
@@ -65,8 +65,10 @@ pub struct Ring {
     file: NamedFile,
     storage_id: StorageId,
     last_epoch: u64,
-    /// The positions of damaged sectors where a blob after the last one would be.
-    damaged_end: Vec<u64>,
+    /// Whether a sector is damaged where a blob after the last one would be.
+    is_end_damaged: bool,
+    /// The positions of all damaged sectors. None of them belongs to a blob in the list.
+    damaged_sectors: Vec<u64>,
     state: Mutex<State>,
 }
 
@@ -97,34 +99,10 @@ enum Found<'s> {
 enum NoBlob {
     /// It was never written completely.
     Unwritten,
-    /// The sector at this position is damaged.
-    Damaged(u64),
+    Damaged,
 }
 
 impl Ring {
-    /// Reads the blobs from `first` on. The file of a new data directory is empty.
-    ///
-    /// # Errors
-    /// [`StorageError`]
-    pub fn open(file: NamedFile, storage_id: StorageId, first: Place) -> Result<Self, StorageError> {
-        let mut ring = Self {
-            file,
-            storage_id,
-            last_epoch: 0,
-            damaged_end: Vec::new(),
-            state: Mutex::new(State {
-                epoch: 0,
-                next: first,
-                blobs: VecDeque::new(),
-                length: 0,
-            }),
-        };
-        ring.last_epoch = ring.read_head()?;
-        ring.damaged_end = ring.find_blobs()?;
-        ring.check_rest()?;
-        Ok(ring)
-    }
-
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -145,30 +123,6 @@ impl Ring {
             bytes.extend(checksum.to_le_bytes());
         }
         bytes
-    }
-
-    /// Reads the number of filled sectors, and returns the epoch; zero if the first start was interrupted.
-    fn read_head(&self) -> Result<u64, StorageError> {
-        let length = self.file.len()? / SECTOR as u64;
-        let mut sector = vec![0; SECTOR];
-        if length > 0 {
-            self.file.read(0, &mut sector)?;
-        }
-        if sector.iter().all(|byte| *byte == 0) {
-            return Ok(0);
-        }
-        let Found::Expected { epoch, payload } = self.inspect(&sector, HEAD.seq, HEAD.first_sector) else {
-            let reason = "its first sector is damaged, or it belongs to another data directory";
-            return Err(self.file.corrupt(reason));
-        };
-        let filled = u64::from_le_bytes(payload[HEADER..HEADER + 8].try_into().expect("eight bytes"));
-        if filled > length {
-            return Err(self
-                .file
-                .corrupt(format!("{filled} sectors were written, but it has only {length}")));
-        }
-        self.lock().length = filled;
-        Ok(epoch)
     }
 
     /// Writes the first sector. The next sync makes it durable.
@@ -195,60 +149,6 @@ impl Ring {
         self.file.sync_data()
     }
 
-    /// Builds the list of blobs. A blob follows the last one directly, or is at the start of the file. Returns the
-    /// positions of the damaged sectors at the end of the list.
-    fn find_blobs(&self) -> Result<Vec<u64>, StorageError> {
-        loop {
-            let (next, mut found, mut damaged) = (self.lock().next, None, Vec::new());
-            for place in [next.position, Place::FIRST.position].map(|position| Place { position, ..next }) {
-                match self.read_blob(place)? {
-                    Ok(blob) => {
-                        found = Some((place, blob));
-                        break;
-                    }
-                    Err(NoBlob::Damaged(position)) => damaged.push(position),
-                    Err(NoBlob::Unwritten) => {}
-                }
-            }
-            let Some((place, blob)) = found else {
-                return Ok(damaged);
-            };
-            self.lock().push(place, blob.len());
-        }
-    }
-
-    /// Writes the last blob again, so that the next sync makes it durable: the earlier process may have ended between
-    /// its write and its sync, and after a failed sync, the system may keep data in memory that no later sync writes.
-    fn rewrite_last(&self) -> Result<(), StorageError> {
-        let (last, end) = {
-            let state = self.lock();
-            (state.blobs.back().copied(), state.next.position)
-        };
-        let Some(Place { position, .. }) = last else {
-            return Ok(());
-        };
-        if let Some(bytes) = self.read_sectors(position, end - position)? {
-            self.file.write(position * SECTOR as u64, &bytes)?;
-        }
-        Ok(())
-    }
-
-    /// Checks that no sector belongs to a blob after the next one: it would prove that the next one was acknowledged.
-    fn check_rest(&self) -> Result<(), StorageError> {
-        let State { length, next, .. } = *self.lock();
-        let end = self.file.len()? / SECTOR as u64;
-        for start in (0..end).step_by(SEARCH as usize) {
-            for (position, sector) in (start..).zip(self.read_raw(start, SEARCH.min(end - start))?.chunks(SECTOR)) {
-                let is_later = seq_of(sector) > next.seq || seq_of(sector) == next.seq && position >= length;
-                if is_later && self.is_intact(sector) {
-                    self.check_end()?;
-                    return Err(self.file.corrupt(format!("blob {} is missing", next.seq)));
-                }
-            }
-        }
-        Ok(())
-    }
-
     /// The blob that should be at `place`.
     fn read_blob(&self, place: Place) -> Result<Result<Vec<u8>, NoBlob>, StorageError> {
         let Some(first) = self.read_sectors(place.position, 1)? else {
@@ -257,7 +157,7 @@ impl Ring {
         let (epoch, start) = match self.inspect(&first, place.seq, place.first_sector) {
             Found::Expected { epoch, payload } => (epoch, payload),
             Found::Earlier => return Ok(Err(NoBlob::Unwritten)),
-            Found::Damaged => return Ok(Err(NoBlob::Damaged(place.position))),
+            Found::Damaged => return Ok(Err(NoBlob::Damaged)),
         };
         let (length, start) = start.split_at(HEADER);
         let length = u32::from_le_bytes(length.try_into().expect("a length has four bytes")) as usize;
@@ -265,11 +165,11 @@ impl Ring {
             return Ok(Err(NoBlob::Unwritten));
         };
         let mut blob = start.to_vec();
-        for (offset, sector) in (1..).zip(rest.chunks(SECTOR)) {
-            match self.inspect(sector, place.seq, place.first_sector + offset) {
+        for (number, sector) in (place.first_sector + 1..).zip(rest.chunks(SECTOR)) {
+            match self.inspect(sector, place.seq, number) {
                 Found::Expected { epoch: other, payload } if other == epoch => blob.extend(payload),
                 Found::Expected { .. } | Found::Earlier => return Ok(Err(NoBlob::Unwritten)),
-                Found::Damaged => return Ok(Err(NoBlob::Damaged(place.position + offset))),
+                Found::Damaged => return Ok(Err(NoBlob::Damaged)),
             }
         }
         blob.truncate(length);
@@ -354,9 +254,9 @@ impl Blobs for Ring {
     }
 
     fn check_end(&self) -> Result<(), StorageError> {
-        match self.damaged_end.is_empty() {
-            true => Ok(()),
-            false => Err(self.damaged(self.lock().next)),
+        match self.is_end_damaged {
+            true => Err(self.damaged(self.lock().next)),
+            false => Ok(()),
         }
     }
 
@@ -368,10 +268,7 @@ impl Blobs for Ring {
         }
         self.write_head()?;
         self.rewrite_last()?;
-        for position in &self.damaged_end {
-            self.file
-                .write(position * SECTOR as u64, &self.encode(UNUSED, 0, &[]))?;
-        }
+        self.repair()?;
         self.file.sync_data()
     }
 

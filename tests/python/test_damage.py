@@ -1,4 +1,4 @@
-"""A single node whose log has a damaged sector at its end."""
+"""A single node whose log has damaged sectors at its end."""
 
 import pytest
 
@@ -18,13 +18,12 @@ def node(tmp_path):
 
 
 def damage(directory, after_last):
-    """Flips a bit in the last sector that was written, or in one after it."""
+    """Zeroes 4 KiB. They begin with the last sector that was written, or with one after it."""
     with open(directory / "1" / "log.blobs", "r+b") as file:
-        content = bytearray(file.read())
+        content = file.read()
         first_unused = content.index(content[-SECTOR:])
-        content[first_unused + (after_last - 1) * SECTOR + 100] ^= 1
-        file.seek(0)
-        file.write(content)
+        file.seek(first_unused + (after_last - 1) * SECTOR)
+        file.write(bytes(4096))
 
 
 def restart(node):
@@ -41,6 +40,7 @@ def test_damage_behind_the_last_commit_is_repaired_after_a_clean_stop(node, tmp_
     restart(node)
     restart(node)
     assert node.holder("last")["owner"] == "a"
+    assert node.log.read_text().count("overwriting damaged sectors") == 1
 
 
 @pytest.mark.parametrize("after_last", [0, 1])
@@ -54,5 +54,6 @@ def test_after_a_crash_only_a_recovery_accepts_damage_at_the_end(node, tmp_path,
         node.kill()
     assert "run `kapu recover" in node.log.read_text()
     assert "may lack the last granted locks" in kapu("recover", "--data-dir", tmp_path / "1", "--pause=1s", "--yes")
+    restart(node)
     restart(node)
     assert node.holder("first")["owner"] == "a"

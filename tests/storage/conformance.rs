@@ -174,9 +174,8 @@ fn refusal_after(engine: LogEngine, name: &str, damage: Damage) -> StorageError 
 /// Symptom: a lost or damaged file was replaced by an empty or shorter one. Acknowledged entries and votes were gone.
 #[test]
 fn a_lost_file_of_recent_commits_is_refused() {
-    let cases: [(_, _, Damage); 4] = [
+    let cases: [(_, _, Damage); 3] = [
         (LogEngine::Ring, "log.blobs", Vec::clear),
-        (LogEngine::Ring, "log.blobs", |bytes| flip_last_entry(bytes)),
         (LogEngine::Redb, "blobs.redb", Vec::clear),
         (LogEngine::Sqlite, WAL, Vec::clear),
     ];
@@ -292,18 +291,43 @@ fn remember_refusal(opened: &Opened) {
 
 #[test]
 fn a_recovery_accepts_that_the_last_commit_is_lost() {
-    for (engine, name) in [(LogEngine::Redb, "blobs.redb"), (LogEngine::Sqlite, WAL)] {
+    let by_receipt = "ends at group commit 4, but blobs.last has recorded 5";
+    for (engine, name, reason) in [
+        (LogEngine::Ring, "log.blobs", "blob 5 is damaged"),
+        (LogEngine::Redb, "blobs.redb", by_receipt),
+        (LogEngine::Sqlite, WAL, by_receipt),
+    ] {
         let mut files = Files::crashed(engine);
         files.change(name, |bytes| flip_last_entry(bytes));
+        assert!(files.try_open(Purpose::Run).is_err());
         drop(files.try_open(Purpose::Inspect).unwrap());
         let found = files.try_open(Purpose::FindLoss).err();
         assert!(matches!(found, Some(StorageError::LostCommits { .. })), "{found:?}");
         let error = files.try_open(Purpose::RunDespiteRefusal).err().expect(name);
-        let numbers = "ends at group commit 4, but blobs.last has recorded 5";
-        assert!(error.to_string().contains(numbers), "{error}");
+        assert!(error.to_string().contains(reason), "{error}");
         drop(files.try_open(Purpose::Recover).unwrap());
         assert_eq!(files.open().last_commit.get(), 4);
     }
+}
+
+#[test]
+fn a_clean_stop_does_not_excuse_damage_to_the_last_commit_of_the_ring() {
+    let mut files = Files::stopped(LogEngine::Ring);
+    files.change("log.blobs", |bytes| flip_last_entry(bytes));
+    let error = files.try_open(Purpose::Run).err();
+    assert!(matches!(error, Some(StorageError::LostCommits { .. })), "{error:?}");
+}
+
+/// The old `log.redb` says that the log ends before the damaged commit.
+#[test]
+fn an_earlier_clean_stop_does_not_excuse_damage_at_the_end_of_the_ring() {
+    let (mut files, mut old) = (Files::stopped(LogEngine::Ring), Vec::new());
+    files.change("log.redb", |bytes| old.clone_from(bytes));
+    commit(&files.open(), 6, "after the stop");
+    files.change("log.redb", |bytes| *bytes = old);
+    files.change("log.blobs", |bytes| flip(bytes, "after the stop"));
+    let error = files.try_open(Purpose::Run).err();
+    assert!(matches!(error, Some(StorageError::LostCommits { .. })), "{error:?}");
 }
 
 /// Symptom: after a crash of a version without receipts, a node dropped the end of this file, and repeated tokens.

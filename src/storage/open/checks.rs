@@ -59,13 +59,10 @@ pub(super) fn check_last_stop(blobs: &dyn Blobs, last_run: &LastRun<'_>) -> Resu
 
 /// Checks that damage behind the last blob cannot hide a commit. Only a clean stop of the last start proves that.
 pub(super) fn check_end(blobs: &dyn Blobs, last_run: &LastRun<'_>, starts: u64) -> Result<(), StorageError> {
-    let Err(damage) = blobs.check_end() else { return Ok(()) };
-    if blobs.last_epoch() != starts || !last_run.stopped_at(blobs.seqs().end - 1)? {
-        return Err(damage.of_last_commits());
+    match blobs.last_epoch() == starts && last_run.stopped_at(blobs.seqs().end - 1)? {
+        true => Ok(()),
+        false => blobs.check_end().map_err(StorageError::of_last_commits),
     }
-    let file = blobs.file();
-    tracing::warn!("{file} has a damaged sector that is not in use; no data is lost, but check the disk");
-    Ok(())
 }
 
 /// Checks that the engine has not dropped a commit that was durable.

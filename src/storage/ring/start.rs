@@ -1,0 +1,134 @@
+//! The start of the ring: finds its blobs, and repairs what a crash or the disk has left.
+
+use std::collections::VecDeque;
+use std::sync::Mutex;
+
+use super::{Found, HEAD, HEADER, NoBlob, Ring, SECTOR, State, UNUSED, seq_of};
+use crate::storage::StorageError;
+use crate::storage::blobs::{Blobs as _, Place};
+use crate::storage::named_file::NamedFile;
+use crate::types::StorageId;
+
+/// The number of sectors that are read together to search the file.
+const SEARCH: u64 = 2048;
+
+impl Ring {
+    /// Reads the blobs from `first` on. The file of a new data directory is empty.
+    ///
+    /// # Errors
+    /// [`StorageError`]
+    pub fn open(file: NamedFile, storage_id: StorageId, first: Place) -> Result<Self, StorageError> {
+        let mut ring = Self {
+            file,
+            storage_id,
+            last_epoch: 0,
+            is_end_damaged: false,
+            damaged_sectors: Vec::new(),
+            state: Mutex::new(State {
+                epoch: 0,
+                next: first,
+                blobs: VecDeque::new(),
+                length: 0,
+            }),
+        };
+        ring.last_epoch = ring.read_head()?;
+        ring.is_end_damaged = ring.find_blobs()?;
+        ring.damaged_sectors = ring.check_rest()?;
+        Ok(ring)
+    }
+
+    /// Reads the number of filled sectors, and returns the epoch; zero if the first start was interrupted.
+    fn read_head(&self) -> Result<u64, StorageError> {
+        let length = self.file.len()? / SECTOR as u64;
+        let mut sector = vec![0; SECTOR];
+        if length > 0 {
+            self.file.read(0, &mut sector)?;
+        }
+        if sector.iter().all(|byte| *byte == 0) {
+            return Ok(0);
+        }
+        let Found::Expected { epoch, payload } = self.inspect(&sector, HEAD.seq, HEAD.first_sector) else {
+            let reason = "its first sector is damaged, or it belongs to another data directory";
+            return Err(self.file.corrupt(reason));
+        };
+        let filled = u64::from_le_bytes(payload[HEADER..HEADER + 8].try_into().expect("eight bytes"));
+        if filled > length {
+            return Err(self
+                .file
+                .corrupt(format!("{filled} sectors were written, but it has only {length}")));
+        }
+        self.lock().length = filled;
+        Ok(epoch)
+    }
+
+    /// Builds the list of blobs. A blob follows the last one directly, or is at the start of the file. Returns whether the
+    /// list ends at a damaged sector.
+    fn find_blobs(&self) -> Result<bool, StorageError> {
+        loop {
+            let (next, mut found, mut is_damaged) = (self.lock().next, None, false);
+            for place in [next.position, Place::FIRST.position].map(|position| Place { position, ..next }) {
+                match self.read_blob(place)? {
+                    Ok(blob) => {
+                        found = Some((place, blob));
+                        break;
+                    }
+                    Err(NoBlob::Damaged) => is_damaged = true,
+                    Err(NoBlob::Unwritten) => {}
+                }
+            }
+            let Some((place, blob)) = found else {
+                return Ok(is_damaged);
+            };
+            self.lock().push(place, blob.len());
+        }
+    }
+
+    /// Writes the last blob again, so that the next sync makes it durable: the earlier process may have ended between
+    /// its write and its sync, and after a failed sync, the system may keep data in memory that no later sync writes.
+    pub(super) fn rewrite_last(&self) -> Result<(), StorageError> {
+        let (last, end) = {
+            let state = self.lock();
+            (state.blobs.back().copied(), state.next.position)
+        };
+        let Some(Place { position, .. }) = last else {
+            return Ok(());
+        };
+        if let Some(bytes) = self.read_sectors(position, end - position)? {
+            self.file.write(position * SECTOR as u64, &bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Overwrites the damaged sectors. Otherwise the list could end at one of them after a later crash.
+    pub(super) fn repair(&self) -> Result<(), StorageError> {
+        let (file, count) = (self.file.name(), self.damaged_sectors.len());
+        if count > 0 {
+            tracing::warn!(
+                count,
+                "overwriting damaged sectors in the free space of {file}; check the disk"
+            );
+        }
+        let unused = self.encode(UNUSED, 0, &[]);
+        let mut positions = self.damaged_sectors.iter();
+        positions.try_for_each(|position| self.file.write(position * SECTOR as u64, &unused))
+    }
+
+    /// Checks that no sector belongs to a blob after the next one: it would prove that the next one was acknowledged.
+    /// Returns the positions of the damaged sectors.
+    fn check_rest(&self) -> Result<Vec<u64>, StorageError> {
+        let State { length, next, .. } = *self.lock();
+        let (end, mut damaged) = (self.file.len()? / SECTOR as u64, Vec::new());
+        for start in (0..end).step_by(SEARCH as usize) {
+            for (position, sector) in (start..).zip(self.read_raw(start, SEARCH.min(end - start))?.chunks(SECTOR)) {
+                let is_later = seq_of(sector) > next.seq || seq_of(sector) == next.seq && position >= length;
+                if !self.is_intact(sector) {
+                    damaged.extend((position < length).then_some(position));
+                } else if is_later {
+                    self.check_end()?;
+                    return Err(self.file.corrupt(format!("blob {} is missing", next.seq)));
+                }
+            }
+        }
+        Ok(damaged)
+    }
+}
