@@ -324,6 +324,9 @@ pub enum InvalidInput {
     /// The request has no known operation; a newer client may have sent it.
     #[error("the request has no operation that this node supports; the client may be newer than the node")]
     NoOperation,
+    /// A newer node has sent a reason that this version does not know.
+    #[error("a newer version of kapu refuses the request; upgrade this program to see the reason")]
+    Other,
 }
 
 /// A configurable limit of the state is reached. Requests that release or extend locks are still accepted.

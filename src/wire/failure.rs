@@ -1,7 +1,7 @@
 //! The encoding of the errors of requests.
 //!
 //! The wire format contains what a caller can act on: the kind, the leader, the limit, the invalid value. The text is
-//! only for display and is not decoded. If the kind is unknown, the caller must treat the reply as lost.
+//! only for display and is not decoded. If the code is unknown, the caller must treat the reply as lost.
 
 use super::{DecodeError, pb};
 use crate::error::{Denied, LeaderHint, NotLeader, Overloaded, RequestError};
@@ -85,6 +85,7 @@ fn encode_input(input: &InvalidInput) -> pb::InvalidInput {
         InvalidInput::SessionPartition(partition) => (Kind::SessionPartition, partition.0.into()),
         InvalidInput::SessionExtension => (Kind::SessionExtension, 0),
         InvalidInput::NoOperation => (Kind::NoOperation, 0),
+        InvalidInput::Other => (Kind::Unspecified, 0),
     };
     pb::InvalidInput {
         kind: kind.into(),
@@ -95,7 +96,7 @@ fn encode_input(input: &InvalidInput) -> pb::InvalidInput {
 pub(super) fn decode_failure(failure: &pb::Failure) -> Result<RequestError, DecodeError> {
     Ok(match Code::try_from(failure.code).unwrap_or_default() {
         Code::Unspecified => return Err(DecodeError::Missing("a known kind of failure")),
-        Code::InvalidInput => decode_input(failure.invalid_input.unwrap_or_default(), failure.limit)?.into(),
+        Code::InvalidInput => decode_input(failure.invalid_input.unwrap_or_default(), failure.limit).into(),
         Code::NotLeader => decode_not_leader(failure.not_leader.clone().unwrap_or_default()).into(),
         Code::Overloaded => RequestError::Overloaded(Overloaded {
             what: "a queue in the node",
@@ -128,12 +129,12 @@ fn decode_not_leader(not_leader: pb::NotLeader) -> NotLeader {
 }
 
 /// `limit` is zero, unless the input is above a setting of the node.
-fn decode_input(input: pb::InvalidInput, limit: u64) -> Result<InvalidInput, DecodeError> {
+fn decode_input(input: pb::InvalidInput, limit: u64) -> InvalidInput {
     let value = if limit > 0 { limit } else { input.value };
     let length = usize::try_from(value).unwrap_or(usize::MAX);
     let number = u32::try_from(value).unwrap_or(u32::MAX);
-    Ok(match Kind::try_from(input.kind).unwrap_or_default() {
-        Kind::Unspecified => return Err(DecodeError::Missing("a known kind of invalid input")),
+    match Kind::try_from(input.kind).unwrap_or_default() {
+        Kind::Unspecified => InvalidInput::Other,
         Kind::EmptyResource => InvalidInput::EmptyResource,
         Kind::LongResource => InvalidInput::LongResource(length),
         Kind::EmptyOwner => InvalidInput::EmptyOwner,
@@ -149,5 +150,5 @@ fn decode_input(input: pb::InvalidInput, limit: u64) -> Result<InvalidInput, Dec
         Kind::SessionPartition => InvalidInput::SessionPartition(PartitionId(number)),
         Kind::SessionExtension => InvalidInput::SessionExtension,
         Kind::NoOperation => InvalidInput::NoOperation,
-    })
+    }
 }

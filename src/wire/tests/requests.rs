@@ -219,7 +219,7 @@ pub fn outcome() -> impl Strategy<Value = Outcome> {
 
 pub fn error() -> impl Strategy<Value = RequestError> {
     let input =
-        (0..14, any::<usize>(), any::<u64>(), any::<u32>()).prop_map(|(kind, length, ttl_ms, number)| match kind {
+        (0..15, any::<usize>(), any::<u64>(), any::<u32>()).prop_map(|(kind, length, ttl_ms, number)| match kind {
             0 => InvalidInput::EmptyResource,
             1 => InvalidInput::LongResource(length),
             2 => InvalidInput::EmptyOwner,
@@ -233,6 +233,7 @@ pub fn error() -> impl Strategy<Value = RequestError> {
             10 => InvalidInput::InfoAboveSetting(length.max(1)),
             11 => InvalidInput::SessionPartition(PartitionId(number)),
             12 => InvalidInput::SessionExtension,
+            13 => InvalidInput::Other,
             _ => InvalidInput::NoOperation,
         });
     let leader = (1..=u64::MAX, ".{0,30}").prop_map(|(node, address)| LeaderHint {
