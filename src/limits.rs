@@ -320,10 +320,10 @@ pub const BODY_BYTES_MAX: usize = 6 * REQUEST_BYTES_MAX;
 pub const BODY_TIME_MAX: Duration = Duration::from_secs(10);
 /// The maximum number of items in one page of a list over REST.
 pub const PAGE_ITEMS_MAX: usize = 1000;
-/// Such a page also ends when the texts in its items have this number of bytes.
+/// Such a page also ends when the texts in its items have this number of bytes, before JSON escapes them.
 pub const PAGE_BYTES_MAX: usize = 512 * 1024;
-/// The maximum number of large HTTP replies, such as lists, that one connection has requested and not read. Further
-/// calls wait, and get the status 429 after their timeout.
+/// The maximum number of lists that one connection has requested and not read, and the same for other large replies.
+/// Further calls wait, and are refused after their timeout.
 pub const CONNECTION_LARGE_REPLIES_MAX: usize = 32;
 /// The maximum number of held locks in one update of the web page.
 pub const WEB_ROWS_MAX: usize = 50;

@@ -1,24 +1,85 @@
 //! Limits the large replies that the client of one connection has not read.
 //!
 //! With HTTP/2, a client can make thousands of calls, read no reply, and still answer pings. The transport then keeps
-//! all replies in memory.
+//! all replies in memory. So such a call takes a permit before it builds its reply, and puts the permit into the
+//! extensions of its response. [`hold_until_sent`] then ties the permit to the bytes of the body.
 
-use axum::body::{Body, to_bytes};
-use axum::extract::{Extension, Request};
+use std::sync::Arc;
+
+use axum::extract::{Extension, Request, State};
 use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::IntoResponse;
 use bytes::Bytes;
+use http::Response;
+use http_body_util::BodyExt as _;
 use tokio::sync::OwnedSemaphorePermit;
+use tonic::Status;
+use tonic::body::Body;
 
 use super::Entrance;
 use super::rest::{Kind, Problem};
 use crate::clock::{Clock, SystemClock};
 use crate::limits::CONNECTION_LARGE_REPLIES_MAX;
 
-/// The body of a reply. The transport drops it when the last byte is sent, or when the call is cancelled.
+/// Each kind has its own permits, so that lists which wait for a leader do not block the monitoring.
+#[derive(Clone, Copy)]
+pub enum LargeReply {
+    /// It needs the replies of other nodes.
+    List,
+    /// This node knows it: the status, the metrics, a fixed document.
+    Report,
+}
+
+#[derive(Clone)]
+struct Permit {
+    _shared: Arc<OwnedSemaphorePermit>,
+}
+
+impl LargeReply {
+    /// The middleware for a route of HTTP.
+    pub async fn limit_http(
+        State(kind): State<Self>,
+        Extension(entrance): Extension<Entrance>,
+        request: Request,
+        next: Next,
+    ) -> Result<impl IntoResponse, Problem> {
+        let permit = kind.permit(&entrance).await;
+        let permit = permit.map_err(|detail| Problem::new(Kind::Full, detail))?;
+        Ok((Extension(permit), next.run(request).await))
+    }
+
+    /// The response of a gRPC call. `reply` runs when the call has its permit.
+    pub async fn limit_grpc<T>(
+        self,
+        entrance: &Entrance,
+        reply: impl Future<Output = Result<T, Status>>,
+    ) -> Result<tonic::Response<T>, Status> {
+        let permit = self.permit(entrance).await.map_err(Status::resource_exhausted)?;
+        let mut response = tonic::Response::new(reply.await?);
+        response.extensions_mut().insert(permit);
+        Ok(response)
+    }
+
+    /// The error is a text for the client.
+    async fn permit(self, entrance: &Entrance) -> Result<Permit, String> {
+        let permits = match self {
+            Self::List => entrance.connection.list_reply_permits(),
+            Self::Report => entrance.connection.report_permits(),
+        };
+        tokio::select! {
+            biased;
+            Ok(permit) = permits.acquire_owned() => Ok(Permit { _shared: Arc::new(permit) }),
+            () = SystemClock.sleep(entrance.timeout) => Err(format!(
+                "this connection has {CONNECTION_LARGE_REPLIES_MAX} calls whose large replies are not complete or not read; read them, or cancel these calls"
+            )),
+        }
+    }
+}
+
+/// A part of a body. The transport drops it when its last byte is sent, or when the call is cancelled.
 struct Unsent {
     bytes: Bytes,
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
 }
 
 impl AsRef<[u8]> for Unsent {
@@ -27,26 +88,14 @@ impl AsRef<[u8]> for Unsent {
     }
 }
 
-/// The middleware for routes with large replies. Their bodies must not be streams.
-pub async fn limit(
-    Extension(entrance): Extension<Entrance>,
-    request: Request,
-    next: Next,
-) -> Result<Response, Problem> {
-    let permit = tokio::select! {
-        biased;
-        permit = entrance.connection.reply_permits().acquire_owned() => permit.expect("it is never closed"),
-        () = SystemClock.sleep(entrance.timeout) => return Err(too_many()),
+/// If the response has a permit, keeps that until the whole body is sent.
+pub fn hold_until_sent(mut response: Response<Body>) -> Response<Body> {
+    let Some(permit) = response.extensions_mut().remove::<Permit>() else {
+        return response;
     };
-    let (head, body) = next.run(request).await.into_parts();
-    let bytes = to_bytes(body, usize::MAX).await.expect("the body is in memory");
-    let body = Body::from(Bytes::from_owner(Unsent { bytes, _permit: permit }));
-    Ok(Response::from_parts(head, body))
-}
-
-fn too_many() -> Problem {
-    let detail = format!(
-        "this connection has {CONNECTION_LARGE_REPLIES_MAX} calls whose large replies are not complete or not read; read them, or cancel these calls"
-    );
-    Problem::new(Kind::Full, detail)
+    let hold = move |bytes| {
+        let _permit = permit.clone();
+        Bytes::from_owner(Unsent { bytes, _permit })
+    };
+    response.map(|body| Body::new(body.map_frame(move |frame| frame.map_data(&hold))))
 }

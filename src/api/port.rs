@@ -9,7 +9,8 @@ use std::sync::atomic::AtomicU64;
 use std::task::{Context, Poll};
 
 use axum::response::IntoResponse as _;
-use futures_util::future::{Either, Ready, ready};
+use futures_util::TryFutureExt as _;
+use futures_util::future::{Either, MapOk, Ready, ready};
 use http::header::{HeaderValue, WWW_AUTHENTICATE};
 use http::{Request, Response};
 use tokio::sync::{Semaphore, watch};
@@ -18,6 +19,7 @@ use tonic::codegen::Service;
 use tonic::service::Routes;
 
 use super::forced::Pipelines;
+use super::large_replies::hold_until_sent;
 use super::principal::Principal;
 use super::{Backend, Entrance, Options, grpc, health, host, rest};
 use crate::clock::{BoxFuture, SystemClock};
@@ -166,10 +168,13 @@ pub struct Guarded {
     routes: Routes,
 }
 
+/// The call of a known sender.
+type Routed = MapOk<<Routes as Service<Request<Body>>>::Future, fn(Response<Body>) -> Response<Body>>;
+
 impl Service<Request<Body>> for Guarded {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Either<Traced<<Routes as Service<Request<Body>>>::Future>, Ready<Result<Self::Response, Infallible>>>;
+    type Future = Either<Traced<Routed>, Ready<Result<Self::Response, Infallible>>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
@@ -185,7 +190,8 @@ impl Service<Request<Body>> for Guarded {
                     .headers()
                     .get("traceparent")
                     .and_then(|value| Trace::parse(value.to_str().ok()?));
-                Either::Left(trace::poll_in(trace, self.routes.call(request)))
+                let routed: Routed = self.routes.call(request).map_ok(hold_until_sent);
+                Either::Left(trace::poll_in(trace, routed))
             }
             Err(denied) => Either::Right(ready(Ok(self.port.refuse(&request, denied)))),
         }

@@ -26,7 +26,8 @@ struct Shared {
     waiters: OnceLock<Arc<Semaphore>>,
     stream_permits: OnceLock<Arc<Semaphore>>,
     lease_permits: OnceLock<Arc<Semaphore>>,
-    reply_permits: OnceLock<Arc<Semaphore>>,
+    list_reply_permits: OnceLock<Arc<Semaphore>>,
+    report_permits: OnceLock<Arc<Semaphore>>,
 }
 
 /// Creates the semaphore at its first use. Most connections need none.
@@ -95,8 +96,13 @@ impl ConnectionState {
     }
 
     /// See [`limits::CONNECTION_LARGE_REPLIES_MAX`].
-    pub fn reply_permits(&self) -> Arc<Semaphore> {
-        permits(&self.0.reply_permits, limits::CONNECTION_LARGE_REPLIES_MAX)
+    pub fn list_reply_permits(&self) -> Arc<Semaphore> {
+        permits(&self.0.list_reply_permits, limits::CONNECTION_LARGE_REPLIES_MAX)
+    }
+
+    /// The same for the status, the metrics and fixed documents.
+    pub fn report_permits(&self) -> Arc<Semaphore> {
+        permits(&self.0.report_permits, limits::CONNECTION_LARGE_REPLIES_MAX)
     }
 
     fn clients(&self) -> MutexGuard<'_, BTreeMap<Identity, Arc<Authenticated>>> {

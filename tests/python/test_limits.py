@@ -6,6 +6,7 @@ import uuid
 import grpc
 import pytest
 from etcd import lease_pb2, lease_pb2_grpc, lock_pb2, lock_pb2_grpc
+from kapu.v1.cluster_pb2 import StatusRequest
 
 from kapu_client import partition_of
 from nodes import LONG_MS, TIMEOUT, Cluster, kapu, poll
@@ -124,7 +125,8 @@ def test_a_page_of_large_items_ends_early(follower, name):
 class Unread:
     """A connection of HTTP/2 whose window for bodies is closed."""
 
-    HEADERS, RESET, SETTINGS = 1, 3, 4
+    DATA, HEADERS, RESET, SETTINGS = 0, 1, 3, 4
+    END_STREAM, END_HEADERS = 1, 4
     STATUS_200 = 0x88
 
     def __init__(self, node):
@@ -137,24 +139,37 @@ class Unread:
     def send(self, kind, flags, stream, payload):
         self.socket.sendall(len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload)
 
-    def succeeds(self, path):
+    def succeeds(self, path, message=None):
+        """With a message, the call is one of gRPC."""
         self.stream += 2
-        headers = {":method": "GET", ":scheme": "http", ":path": path, ":authority": self.address}
-        headers["kapu-timeout-ms"] = "3000"
+        headers = {":method": "POST" if message else "GET", ":scheme": "http", ":path": path}
+        headers |= {":authority": self.address, "kapu-timeout-ms": "2000", "content-type": "application/grpc"}
         block = "".join(f"\0{chr(len(key))}{key}{chr(len(value))}{value}" for key, value in headers.items())
-        self.send(self.HEADERS, 5, self.stream, block.encode())
+        self.send(self.HEADERS, self.END_HEADERS, self.stream, block.encode())
+        body = message.ByteSize().to_bytes(5) + message.SerializeToString() if message else b""
+        self.send(self.DATA, self.END_STREAM, self.stream, body)
         while True:
             head = self.received.read(9)
             payload = self.received.read(int.from_bytes(head[:3]))
             if head[3] == self.HEADERS:
-                return payload[0] == self.STATUS_200
+                return payload[0] == self.STATUS_200 and not head[4] & self.END_STREAM
 
 
-def test_unread_lists_block_only_the_large_replies_of_their_connection(node):
+@pytest.mark.parametrize(
+    ("call", "same_kind", "other_kind"),
+    [
+        (["/v1/locks"], "/v1/locks", "/v1/status"),
+        (["/etcdserverpb.Lease/LeaseLeases", lease_pb2.LeaseLeasesRequest()], "/v1/locks", "/metrics"),
+        (["/etcdserverpb.Lease/LeaseTimeToLive", lease_pb2.LeaseTimeToLiveRequest(keys=True)], "/v1/locks", "/"),
+        (["/kapu.v1.ClusterService/Status", StatusRequest()], "/v1/status", "/v1/locks"),
+    ],
+)
+def test_unread_replies_block_only_similar_calls_of_their_connection(node, call, same_kind, other_kind):
     """Symptom: 250 unread lists of one connection took 1.2 GiB."""
     unread = Unread(node)
     with unread.socket, unread.received:
-        assert [unread.succeeds("/v1/locks") for _ in range(33)] == [True] * 32 + [False]
-        assert unread.succeeds("/livez") and node.get("/v1/locks").ok
+        assert all(unread.succeeds(*call) for _ in range(32))
+        assert not unread.succeeds(same_kind)
+        assert unread.succeeds(other_kind) and node.get(same_kind).ok
         unread.send(Unread.RESET, 0, 1, bytes(4))
-        assert unread.succeeds("/v1/locks")
+        assert unread.succeeds(*call)

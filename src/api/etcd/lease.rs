@@ -6,6 +6,7 @@ use super::key::Key;
 use super::pb::etcdserverpb as pb;
 use super::{Etcd, EtcdApi, Reply, lease_not_found, status_of};
 use crate::api::entrance::Replies;
+use crate::api::large_replies::LargeReply;
 use crate::api::streams::answer_each;
 use crate::client::proxy::LeaseId;
 use crate::limits::{self, ETCD_LIST_ITEMS_MAX};
@@ -32,6 +33,35 @@ impl Etcd {
         let ttl_ms = self.proxy.keep_alive(LeaseId(id.cast_unsigned())).await;
         let (header, ttl) = (self.header(None), ttl_ms.map_err(status_of)?.map_or(0, seconds));
         Ok(pb::LeaseKeepAliveResponse { header, id, ttl })
+    }
+
+    async fn time_to_live(&self, id: i64, with_keys: bool) -> Result<pb::LeaseTimeToLiveResponse, Status> {
+        let (proxy, lease) = (&self.proxy, LeaseId(id.cast_unsigned()));
+        let found = proxy.time_to_live(lease).await.map_err(status_of)?;
+        let holds = match found.filter(|_| with_keys) {
+            Some(found) => proxy
+                .holds(lease, &found, ETCD_LIST_ITEMS_MAX)
+                .await
+                .map_err(status_of)?,
+            None => Vec::new(),
+        };
+        let key = |(resource, token)| Key { resource, lease, token }.encode();
+        Ok(pb::LeaseTimeToLiveResponse {
+            header: self.header(None),
+            id,
+            ttl: found.map_or(-1, |found| seconds(found.expires_in_ms)),
+            granted_ttl: found.map_or(0, |found| seconds(found.ttl_ms)),
+            keys: check_count(holds)?.into_iter().map(key).collect(),
+        })
+    }
+
+    async fn leases(&self) -> Result<pb::LeaseLeasesResponse, Status> {
+        let leases = self.proxy.leases(ETCD_LIST_ITEMS_MAX).await.map_err(status_of)?;
+        let status = |LeaseId(id)| pb::LeaseStatus { id: id.cast_signed() };
+        Ok(pb::LeaseLeasesResponse {
+            header: self.header(None),
+            leases: check_count(leases)?.into_iter().map(status).collect(),
+        })
     }
 }
 
@@ -89,32 +119,18 @@ impl pb::lease_server::Lease for EtcdApi {
     ) -> Reply<pb::LeaseTimeToLiveResponse> {
         let etcd = Etcd::of(&request);
         let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
-        let (proxy, lease) = (&etcd.proxy, LeaseId(id.cast_unsigned()));
-        let found = proxy.time_to_live(lease).await.map_err(status_of)?;
-        let holds = match found.filter(|_| keys) {
-            Some(found) => proxy
-                .holds(lease, &found, ETCD_LIST_ITEMS_MAX)
-                .await
-                .map_err(status_of)?,
-            None => Vec::new(),
-        };
-        let key = |(resource, token)| Key { resource, lease, token }.encode();
-        Ok(Response::new(pb::LeaseTimeToLiveResponse {
-            header: etcd.header(None),
-            id,
-            ttl: found.map_or(-1, |found| seconds(found.expires_in_ms)),
-            granted_ttl: found.map_or(0, |found| seconds(found.ttl_ms)),
-            keys: check_count(holds)?.into_iter().map(key).collect(),
-        }))
+        match keys {
+            true => {
+                LargeReply::List
+                    .limit_grpc(&etcd.entrance, etcd.time_to_live(id, keys))
+                    .await
+            }
+            false => etcd.time_to_live(id, keys).await.map(Response::new),
+        }
     }
 
     async fn lease_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> Reply<pb::LeaseLeasesResponse> {
         let etcd = Etcd::of(&request);
-        let leases = etcd.proxy.leases(ETCD_LIST_ITEMS_MAX).await.map_err(status_of)?;
-        let status = |LeaseId(id)| pb::LeaseStatus { id: id.cast_signed() };
-        Ok(Response::new(pb::LeaseLeasesResponse {
-            header: etcd.header(None),
-            leases: check_count(leases)?.into_iter().map(status).collect(),
-        }))
+        LargeReply::List.limit_grpc(&etcd.entrance, etcd.leases()).await
     }
 }

@@ -5,6 +5,7 @@ use tonic::{Request, Response, Status, async_trait};
 use super::failure::{admin_status_of, status_of};
 use crate::admin::{AdminReply, AdminRequest};
 use crate::api::Entrance;
+use crate::api::large_replies::LargeReply;
 use crate::types::{ClusterId, NodeId, PartitionId};
 use crate::wire::admin::{decode_admit, decode_removal, encode_admission};
 use crate::wire::{DecodeError, encode_status, pb};
@@ -36,16 +37,21 @@ impl ClusterService for ClusterApi {
         let entrance = enter(&request, request.get_ref().cluster_id)?;
         let pb::StatusRequest { node_id, brief, .. } = request.into_inner();
         if node_id == 0 {
-            return Ok(Response::new(encode_status(if brief {
-                entrance.brief_status()
+            let own = if brief {
+                Entrance::brief_status
             } else {
-                entrance.status()
-            })));
+                Entrance::status
+            };
+            let reply = async { Ok(encode_status(own(&entrance))) };
+            return LargeReply::Report.limit_grpc(&entrance, reply).await;
         }
-        match administer(&entrance, AdminRequest::Status(NodeId(node_id))).await? {
-            AdminReply::Status(status) => Ok(Response::new(encode_status(*status))),
-            _ => Err(Status::internal("the node sent a reply of the wrong kind")),
-        }
+        let reply = async {
+            match administer(&entrance, AdminRequest::Status(NodeId(node_id))).await? {
+                AdminReply::Status(status) => Ok(encode_status(*status)),
+                _ => Err(Status::internal("the node sent a reply of the wrong kind")),
+            }
+        };
+        LargeReply::List.limit_grpc(&entrance, reply).await
     }
 
     async fn admit_node(&self, request: Request<pb::AdmitNodeRequest>) -> Result<Response<pb::AdmitNodeReply>, Status> {

@@ -18,7 +18,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
-use super::{Entrance, large_replies};
+use super::Entrance;
+use super::large_replies::LargeReply;
 use crate::metrics::Metrics;
 use crate::node::NodeHandle;
 use crate::raft::Role;
@@ -32,7 +33,8 @@ pub use requests::{OutcomeLabel, Timer};
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 pub fn router() -> Router {
-    Router::new().route("/metrics", get(scrape).layer(middleware::from_fn(large_replies::limit)))
+    let limit = middleware::from_fn_with_state(LargeReply::Report, LargeReply::limit_http);
+    Router::new().route("/metrics", get(scrape).layer(limit))
 }
 
 async fn scrape(Extension(entrance): Extension<Entrance>) -> Response {

@@ -13,6 +13,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY};
 use ring::digest::{SHA256, digest};
 
+use super::large_replies::LargeReply;
+
 const MARKUP: &str = include_str!("page.html");
 const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = concat!(
@@ -24,15 +26,15 @@ const SCRIPT: &str = concat!(
 );
 
 pub fn router() -> Router {
-    let large = middleware::from_fn(super::large_replies::limit);
+    let limit = |kind| middleware::from_fn_with_state(kind, LargeReply::limit_http);
     Router::new()
         .route("/page/cluster", get(cluster::show))
         .route("/page/locks", get(locks::overview))
         .route("/page/lock", get(locks::details))
-        .route_layer(large.clone())
+        .route_layer(limit(LargeReply::List))
         .route("/page/transfer-leader", post(cluster::transfer_leader))
         .route_layer(middleware::from_fn(super::rest::read_headers))
-        .route("/", get(page).layer(large))
+        .route("/", get(page).layer(limit(LargeReply::Report)))
 }
 
 /// Clients choose the texts that the page shows. So the browser may run only our script, and may never parse a text as

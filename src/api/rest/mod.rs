@@ -27,7 +27,7 @@ use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouterExt as _};
 use utoipa_axum::routes;
 
 use super::entrance::{Answered, CLUSTER_KEY, Entrance, LEADER_KEY};
-use super::large_replies;
+use super::large_replies::LargeReply;
 use crate::clock::millis;
 use crate::lock::{self, Outcome};
 use crate::service::TIMEOUT_DEFAULT;
@@ -68,7 +68,7 @@ struct Headers {
 }
 
 pub fn router() -> Router {
-    let large = middleware::from_fn(large_replies::limit);
+    let limit = |kind| middleware::from_fn_with_state(kind, LargeReply::limit_http);
     let (router, mut description) = OpenApiRouter::with_openapi(Description::openapi())
         .routes(routes!(commands::lock, queries::get))
         .routes(routes!(commands::extend))
@@ -76,9 +76,9 @@ pub fn router() -> Router {
         .routes(routes!(commands::set_info))
         .routes(routes!(commands::unlock))
         .routes(routes!(commands::force_release))
-        .routes(routes!(queries::list).layer(large.clone()))
+        .routes(routes!(queries::list).layer(limit(LargeReply::List)))
         .routes(routes!(watch::watch))
-        .routes(routes!(cluster::status).layer(large.clone()))
+        .routes(routes!(cluster::status).layer(limit(LargeReply::Report)))
         .split_for_parts();
     let errors = problem::describe(&mut description);
     let paths = description.paths.paths.values_mut();
@@ -103,7 +103,7 @@ pub fn router() -> Router {
         .route_layer(middleware::from_fn(read_headers))
         .route(
             "/openapi.json",
-            get(async move || Json(&*description).into_response()).layer(large),
+            get(async move || Json(&*description).into_response()).layer(limit(LargeReply::Report)),
         )
 }
 
