@@ -409,9 +409,10 @@ pub const LISTEN_BACKLOG: i32 = 4096;
 /// A connection between nodes gets a ping after this time without data, and is closed after the same time without
 /// a reply.
 pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(2);
-/// The connection for forwarded requests gets its ping earlier. If a firewall cuts it, the node must replace it before
-/// a lease of 5 s ends.
+/// The connection for forwarded requests gets a ping after this time without data.
 pub const FORWARD_PING_INTERVAL: Duration = Duration::from_millis(500);
+/// It is closed after this time without a reply. So a node replaces a dead one after 2.5 s, half of a lease of 5 s.
+pub const FORWARD_PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum time for a TCP connection to a node.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// With TLS, this replaces [`CONNECTION_START_MS`] at the port for clients: thousands of them may connect at once.

@@ -49,7 +49,6 @@ pub struct GrpcCaller {
 enum Target {
     ClientPort,
     /// The caller is another node, which forwards requests.
-    #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only a node forwards"))]
     PeerPort,
 }
 

@@ -310,7 +310,7 @@ impl Target {
     fn configure(self, endpoint: Endpoint) -> Endpoint {
         let (interval, timeout) = match self {
             Self::ClientPort => (KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT),
-            Self::PeerPort => (limits::FORWARD_PING_INTERVAL, limits::PEER_PING_INTERVAL),
+            Self::PeerPort => (limits::FORWARD_PING_INTERVAL, limits::FORWARD_PING_TIMEOUT),
         };
         endpoint
             .initial_stream_window_size(WINDOW_BYTES)
