@@ -65,8 +65,8 @@ pub struct Ring {
     file: NamedFile,
     storage_id: StorageId,
     last_epoch: u64,
-    /// Whether a sector is damaged where a blob after the last one would be.
-    is_end_damaged: bool,
+    /// Why no further blob was found when the file was opened.
+    end: NoBlob,
     /// The positions of all damaged sectors. None of them belongs to a blob in the list.
     damaged_sectors: Vec<u64>,
     state: Mutex<State>,
@@ -96,6 +96,7 @@ enum Found<'s> {
 }
 
 /// Why there is no blob at a place.
+#[derive(Debug)]
 enum NoBlob {
     /// It was never written completely.
     Unwritten,
@@ -254,9 +255,9 @@ impl Blobs for Ring {
     }
 
     fn check_end(&self) -> Result<(), StorageError> {
-        match self.is_end_damaged {
-            true => Err(self.damaged(self.lock().next)),
-            false => Ok(()),
+        match self.end {
+            NoBlob::Damaged => Err(self.damaged(self.lock().next)),
+            NoBlob::Unwritten => Ok(()),
         }
     }
 

@@ -57,7 +57,8 @@ pub(super) fn check_last_stop(blobs: &dyn Blobs, last_run: &LastRun<'_>) -> Resu
     check_commits(blobs, LOG_FILE, last_run.last_blob()?).map_err(StorageError::of_last_commits)
 }
 
-/// Checks that damage behind the last blob cannot hide a commit. Only a clean stop of the last start proves that.
+/// Fails if the space after the last blob is damaged, unless the last run has stopped cleanly at that blob. If the
+/// blobs have a later epoch, `last_run` may be from an old copy of its file.
 pub(super) fn check_end(blobs: &dyn Blobs, last_run: &LastRun<'_>, starts: u64) -> Result<(), StorageError> {
     match blobs.last_epoch() == starts && last_run.stopped_at(blobs.seqs().end - 1)? {
         true => Ok(()),

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use super::{Found, HEAD, HEADER, NoBlob, Ring, SECTOR, State, UNUSED, seq_of};
 use crate::storage::StorageError;
-use crate::storage::blobs::{Blobs as _, Place};
+use crate::storage::blobs::Place;
 use crate::storage::named_file::NamedFile;
 use crate::types::StorageId;
 
@@ -22,7 +22,7 @@ impl Ring {
             file,
             storage_id,
             last_epoch: 0,
-            is_end_damaged: false,
+            end: NoBlob::Unwritten,
             damaged_sectors: Vec::new(),
             state: Mutex::new(State {
                 epoch: 0,
@@ -32,8 +32,8 @@ impl Ring {
             }),
         };
         ring.last_epoch = ring.read_head()?;
-        ring.is_end_damaged = ring.find_blobs()?;
-        ring.damaged_sectors = ring.check_rest()?;
+        ring.end = ring.find_blobs()?;
+        ring.damaged_sectors = ring.scan_sectors()?;
         Ok(ring)
     }
 
@@ -61,23 +61,23 @@ impl Ring {
         Ok(epoch)
     }
 
-    /// Builds the list of blobs. A blob follows the last one directly, or is at the start of the file. Returns whether the
-    /// list ends at a damaged sector.
-    fn find_blobs(&self) -> Result<bool, StorageError> {
+    /// Builds the list of blobs. A blob follows the last one directly, or is at the start of the file. Returns why the
+    /// list ends.
+    fn find_blobs(&self) -> Result<NoBlob, StorageError> {
         loop {
-            let (next, mut found, mut is_damaged) = (self.lock().next, None, false);
+            let (next, mut found, mut end) = (self.lock().next, None, NoBlob::Unwritten);
             for place in [next.position, Place::FIRST.position].map(|position| Place { position, ..next }) {
                 match self.read_blob(place)? {
                     Ok(blob) => {
                         found = Some((place, blob));
                         break;
                     }
-                    Err(NoBlob::Damaged) => is_damaged = true,
+                    Err(NoBlob::Damaged) => end = NoBlob::Damaged,
                     Err(NoBlob::Unwritten) => {}
                 }
             }
             let Some((place, blob)) = found else {
-                return Ok(is_damaged);
+                return Ok(end);
             };
             self.lock().push(place, blob.len());
         }
@@ -115,17 +115,21 @@ impl Ring {
 
     /// Checks that no sector belongs to a blob after the next one: it would prove that the next one was acknowledged.
     /// Returns the positions of the damaged sectors.
-    fn check_rest(&self) -> Result<Vec<u64>, StorageError> {
+    fn scan_sectors(&self) -> Result<Vec<u64>, StorageError> {
         let State { length, next, .. } = *self.lock();
         let (end, mut damaged) = (self.file.len()? / SECTOR as u64, Vec::new());
         for start in (0..end).step_by(SEARCH as usize) {
             for (position, sector) in (start..).zip(self.read_raw(start, SEARCH.min(end - start))?.chunks(SECTOR)) {
                 let is_later = seq_of(sector) > next.seq || seq_of(sector) == next.seq && position >= length;
-                if !self.is_intact(sector) {
-                    damaged.extend((position < length).then_some(position));
-                } else if is_later {
-                    self.check_end()?;
-                    return Err(self.file.corrupt(format!("blob {} is missing", next.seq)));
+                let is_intact = self.is_intact(sector);
+                if is_intact && is_later {
+                    return Err(match self.end {
+                        NoBlob::Damaged => self.damaged(next),
+                        NoBlob::Unwritten => self.file.corrupt(format!("blob {} is missing", next.seq)),
+                    });
+                }
+                if !is_intact && position < length {
+                    damaged.push(position);
                 }
             }
         }
