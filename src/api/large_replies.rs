@@ -17,6 +17,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::Entrance;
+use super::grpc::status_of_full;
 use super::rest::{Kind, Problem};
 use crate::clock::{Clock, SystemClock};
 use crate::limits::CONNECTION_LARGE_REPLIES_MAX;
@@ -24,10 +25,10 @@ use crate::limits::CONNECTION_LARGE_REPLIES_MAX;
 /// Each kind has its own permits, so that lists which wait for a leader do not block the monitoring.
 #[derive(Clone, Copy)]
 pub enum LargeReply {
-    /// It needs the replies of other nodes.
-    List,
-    /// This node knows it: the status, the metrics, a fixed document.
-    Report,
+    /// It needs other nodes: a list, a part of a backup, the status of another node.
+    Remote,
+    /// This node answers alone: its status, its metrics, a fixed document.
+    Local,
 }
 
 #[derive(Clone)]
@@ -54,7 +55,7 @@ impl LargeReply {
         entrance: &Entrance,
         reply: impl Future<Output = Result<T, Status>>,
     ) -> Result<tonic::Response<T>, Status> {
-        let permit = self.permit(entrance).await.map_err(Status::resource_exhausted)?;
+        let permit = self.permit(entrance).await.map_err(|detail| status_of_full(&detail))?;
         let mut response = tonic::Response::new(reply.await?);
         response.extensions_mut().insert(permit);
         Ok(response)
@@ -63,8 +64,8 @@ impl LargeReply {
     /// The error is a text for the client.
     async fn permit(self, entrance: &Entrance) -> Result<Permit, String> {
         let permits = match self {
-            Self::List => entrance.connection.list_reply_permits(),
-            Self::Report => entrance.connection.report_permits(),
+            Self::Remote => entrance.connection.remote_reply_permits(),
+            Self::Local => entrance.connection.local_reply_permits(),
         };
         tokio::select! {
             biased;

@@ -26,8 +26,8 @@ struct Shared {
     waiters: OnceLock<Arc<Semaphore>>,
     stream_permits: OnceLock<Arc<Semaphore>>,
     lease_permits: OnceLock<Arc<Semaphore>>,
-    list_reply_permits: OnceLock<Arc<Semaphore>>,
-    report_permits: OnceLock<Arc<Semaphore>>,
+    remote_reply_permits: OnceLock<Arc<Semaphore>>,
+    local_reply_permits: OnceLock<Arc<Semaphore>>,
 }
 
 /// Creates the semaphore at its first use. Most connections need none.
@@ -96,13 +96,13 @@ impl ConnectionState {
     }
 
     /// See [`limits::CONNECTION_LARGE_REPLIES_MAX`].
-    pub fn list_reply_permits(&self) -> Arc<Semaphore> {
-        permits(&self.0.list_reply_permits, limits::CONNECTION_LARGE_REPLIES_MAX)
+    pub fn remote_reply_permits(&self) -> Arc<Semaphore> {
+        permits(&self.0.remote_reply_permits, limits::CONNECTION_LARGE_REPLIES_MAX)
     }
 
-    /// The same for the status, the metrics and fixed documents.
-    pub fn report_permits(&self) -> Arc<Semaphore> {
-        permits(&self.0.report_permits, limits::CONNECTION_LARGE_REPLIES_MAX)
+    /// The same for replies that need no other node.
+    pub fn local_reply_permits(&self) -> Arc<Semaphore> {
+        permits(&self.0.local_reply_permits, limits::CONNECTION_LARGE_REPLIES_MAX)
     }
 
     fn clients(&self) -> MutexGuard<'_, BTreeMap<Identity, Arc<Authenticated>>> {

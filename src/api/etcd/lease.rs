@@ -121,7 +121,7 @@ impl pb::lease_server::Lease for EtcdApi {
         let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         match keys {
             true => {
-                LargeReply::List
+                LargeReply::Remote
                     .limit_grpc(&etcd.entrance, etcd.time_to_live(id, keys))
                     .await
             }
@@ -131,6 +131,6 @@ impl pb::lease_server::Lease for EtcdApi {
 
     async fn lease_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> Reply<pb::LeaseLeasesResponse> {
         let etcd = Etcd::of(&request);
-        LargeReply::List.limit_grpc(&etcd.entrance, etcd.leases()).await
+        LargeReply::Remote.limit_grpc(&etcd.entrance, etcd.leases()).await
     }
 }

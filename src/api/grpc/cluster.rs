@@ -43,7 +43,7 @@ impl ClusterService for ClusterApi {
                 Entrance::status
             };
             let reply = async { Ok(encode_status(own(&entrance))) };
-            return LargeReply::Report.limit_grpc(&entrance, reply).await;
+            return LargeReply::Local.limit_grpc(&entrance, reply).await;
         }
         let reply = async {
             match administer(&entrance, AdminRequest::Status(NodeId(node_id))).await? {
@@ -51,7 +51,7 @@ impl ClusterService for ClusterApi {
                 _ => Err(Status::internal("the node sent a reply of the wrong kind")),
             }
         };
-        LargeReply::List.limit_grpc(&entrance, reply).await
+        LargeReply::Remote.limit_grpc(&entrance, reply).await
     }
 
     async fn admit_node(&self, request: Request<pb::AdmitNodeRequest>) -> Result<Response<pb::AdmitNodeReply>, Status> {
@@ -83,10 +83,13 @@ impl ClusterService for ClusterApi {
     async fn backup(&self, request: Request<pb::BackupRequest>) -> Result<Response<pb::BackupPart>, Status> {
         let entrance = enter(&request, request.get_ref().cluster_id)?;
         let step = request.into_inner().try_into().map_err(|error| invalid(&error))?;
-        match administer(&entrance, AdminRequest::Backup(step)).await? {
-            AdminReply::Backup(part) => Ok(Response::new(part.into())),
-            _ => Err(Status::internal("the node sent a reply of the wrong kind")),
-        }
+        let reply = async {
+            match administer(&entrance, AdminRequest::Backup(step)).await? {
+                AdminReply::Backup(part) => Ok(part.into()),
+                _ => Err(Status::internal("the node sent a reply of the wrong kind")),
+            }
+        };
+        LargeReply::Remote.limit_grpc(&entrance, reply).await
     }
 
     async fn transfer_leader(

@@ -38,6 +38,11 @@ pub(super) fn admin_status_of(error: &AdminError) -> Status {
     status(code, kind, error, MetadataMap::new())
 }
 
+/// The status for a limit of the connection.
+pub fn status_of_full(detail: &str) -> Status {
+    status(Code::ResourceExhausted, "full", &detail, MetadataMap::new())
+}
+
 pub fn status_of_denied(denied: &Denied) -> Status {
     let (code, kind) = match denied {
         Denied::Unauthenticated(_) => (Code::Unauthenticated, "unauthenticated"),

@@ -16,7 +16,7 @@ use crate::limits;
 use crate::wire::pb::cluster_service_server::ClusterServiceServer;
 use crate::wire::pb::lock_service_server::LockServiceServer;
 use crate::wire::timeout_for_node;
-pub use failure::status_of_denied;
+pub use failure::{status_of_denied, status_of_full};
 
 pub fn router() -> Router {
     let lock = LockServiceServer::new(lock::LockApi);

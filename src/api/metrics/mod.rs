@@ -33,7 +33,7 @@ pub use requests::{OutcomeLabel, Timer};
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 pub fn router() -> Router {
-    let limit = middleware::from_fn_with_state(LargeReply::Report, LargeReply::limit_http);
+    let limit = middleware::from_fn_with_state(LargeReply::Local, LargeReply::limit_http);
     Router::new().route("/metrics", get(scrape).layer(limit))
 }
 

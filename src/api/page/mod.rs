@@ -31,10 +31,11 @@ pub fn router() -> Router {
         .route("/page/cluster", get(cluster::show))
         .route("/page/locks", get(locks::overview))
         .route("/page/lock", get(locks::details))
-        .route_layer(limit(LargeReply::List))
+        .route_layer(limit(LargeReply::Remote))
+        // A layer applies only to the routes above it. This reply is small.
         .route("/page/transfer-leader", post(cluster::transfer_leader))
         .route_layer(middleware::from_fn(super::rest::read_headers))
-        .route("/", get(page).layer(limit(LargeReply::Report)))
+        .route("/", get(page).layer(limit(LargeReply::Local)))
 }
 
 /// Clients choose the texts that the page shows. So the browser may run only our script, and may never parse a text as

@@ -76,9 +76,9 @@ pub fn router() -> Router {
         .routes(routes!(commands::set_info))
         .routes(routes!(commands::unlock))
         .routes(routes!(commands::force_release))
-        .routes(routes!(queries::list).layer(limit(LargeReply::List)))
+        .routes(routes!(queries::list).layer(limit(LargeReply::Remote)))
         .routes(routes!(watch::watch))
-        .routes(routes!(cluster::status).layer(limit(LargeReply::Report)))
+        .routes(routes!(cluster::status).layer(limit(LargeReply::Local)))
         .split_for_parts();
     let errors = problem::describe(&mut description);
     let paths = description.paths.paths.values_mut();
@@ -103,7 +103,7 @@ pub fn router() -> Router {
         .route_layer(middleware::from_fn(read_headers))
         .route(
             "/openapi.json",
-            get(async move || Json(&*description).into_response()).layer(limit(LargeReply::Report)),
+            get(async move || Json(&*description).into_response()).layer(limit(LargeReply::Local)),
         )
 }
 
