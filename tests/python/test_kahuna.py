@@ -168,7 +168,7 @@ def test_the_stream_for_keys_is_unimplemented(follower):
 
 def test_a_query_string_is_ignored(follower, name):
     body = {"resource": name, "owner": "bWU=", "expiresMs": LONG_MS}
-    path = "/v1/locks/try-lock?gateway=1&cache_durability=1&note=durability=1"
+    path = "/v1/locks/try-lock?gateway=1&note=durability=1"
     poll(lambda: follower.post(path, **body).json().get("type") == kahuna.LOCKED)
 
 
@@ -177,7 +177,7 @@ def test_an_unknown_field_beside_durability_is_ignored(follower, name):
     poll(lambda: follower.post("/v1/locks/try-lock", **body).json()["type"] == kahuna.LOCKED)
 
 
-@pytest.mark.parametrize("query", ["durability=1", "a=b&Durability=1", "durability"])
+@pytest.mark.parametrize("query", ["durability=1", "a=b&lockDurability=1", "a=b;durability=1", "durability"])
 def test_durability_in_the_query_string_is_refused(follower, name, query):
     reply = follower.post(f"/v1/locks/try-lock?{query}", resource=name, owner="bWU=", expiresMs=LONG_MS)
     assert reply.status_code == 400 and "put it in the body" in reply.text

@@ -51,7 +51,10 @@ impl<S: Sync> FromRequest<S> for Body {
 
     async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
         let Query(query) = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).unwrap_or_default();
-        if query.iter().any(|(name, _)| is_one_of(name, &["durability"])) {
+        if query
+            .iter()
+            .any(|(name, _)| name.to_ascii_lowercase().contains("durability"))
+        {
             return Err(Problem::new(
                 Kind::InvalidInput,
                 "durability is in the query string; put it in the body",
