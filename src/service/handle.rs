@@ -108,8 +108,8 @@ impl LockHandle {
         }
     }
 
-    /// Refuses what a session can never do. The answer of the lock table would mean that the session or its lock has
-    /// ended.
+    /// Refuses `Extend` for a lock of a session, and `Lock` with a session of another partition. The lock table would
+    /// answer `InvalidOwner` or `LockDoesNotExist`, which clients read as a loss.
     fn check_session(&self, command: &Command) -> Result<(), InvalidInput> {
         match command {
             Command::Extend { owner, .. } if owner.session().is_some() => Err(InvalidInput::SessionExtension),
