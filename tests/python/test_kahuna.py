@@ -168,8 +168,7 @@ def test_the_stream_for_keys_is_unimplemented(follower):
 
 def test_a_query_string_is_ignored(follower, name):
     body = {"resource": name, "owner": "bWU=", "expiresMs": LONG_MS}
-    path = "/v1/locks/try-lock?gateway=1&note=durability=1"
-    poll(lambda: follower.post(path, **body).json().get("type") == kahuna.LOCKED)
+    poll(lambda: follower.post("/v1/locks/try-lock?gateway=1", **body).json()["type"] == kahuna.LOCKED)
 
 
 def test_an_unknown_field_beside_durability_is_ignored(follower, name):

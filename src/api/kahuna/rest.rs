@@ -51,10 +51,9 @@ impl<S: Sync> FromRequest<S> for Body {
 
     async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
         let Query(query) = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).unwrap_or_default();
-        if query
-            .iter()
-            .any(|(name, _)| name.to_ascii_lowercase().contains("durability"))
-        {
+        // Some programs separate parameters with `;`. Then the name is inside of a value.
+        let mut texts = query.iter().flat_map(|(name, value)| [name, value]);
+        if texts.any(|text| text.to_ascii_lowercase().contains("durability")) {
             return Err(Problem::new(
                 Kind::InvalidInput,
                 "durability is in the query string; put it in the body",
