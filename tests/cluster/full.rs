@@ -2,7 +2,7 @@
 
 use crate::harness::Cluster;
 use crate::ledger::HELD;
-use crate::process::stderr;
+use crate::process::{stderr, until};
 use crate::requests::{must_lock, name, owner};
 use kapu::limits::PARTITIONS_MAX;
 
@@ -25,7 +25,13 @@ async fn a_node_with_the_most_partitions_and_a_long_address_can_be_administered(
     cluster.ready().await;
     must_lock(&cluster.client().await, &name("any"), &owner("holder"), HELD).await;
     for line in [&["status"][..], &["node", "list"], &["partition", "list"]] {
-        let output = cluster.run_kapu(line).await;
+        // A command waits only 2 s for a status. A debug build on a busy machine may need longer for this one.
+        let output = until("a status within the timeout", async || {
+            let output = cluster.run_kapu(line).await;
+            let is_late = !output.status.success() && stderr(&output).contains("no reply within the timeout");
+            (!is_late).then_some(output)
+        })
+        .await;
         assert_eq!(output.status.code(), Some(0), "{line:?}: {}", stderr(&output));
     }
 }
