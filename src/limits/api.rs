@@ -1,0 +1,71 @@
+//! The limits of the protocols at the port for clients.
+
+use std::time::Duration;
+
+use super::REQUEST_BYTES_MAX;
+
+/// The flow control window of a client's stream: the maximum size of requests that the node has not read yet.
+///
+/// The HTTP/2 library closes a connection with too many small unread frames: each frame costs 256 bytes minus its
+/// length, and the total may be half of the connection's window. With this window one stream can never reach that
+/// limit, even if the node is overloaded. Several streams that are not read can.
+pub const CLIENT_STREAM_WINDOW_BYTES: u32 = 64 * 1024;
+/// The flow control window of a client's connection.
+pub const CLIENT_CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
+/// The maximum number of waiting requests in one pipeline. At the limit, the stream is not read.
+pub const PIPELINE_REQUESTS_MAX: usize = 4 * 1024;
+/// The maximum number of requests in one pipeline that wait for a lock, and separately for events. Above it, they are
+/// refused as overloaded.
+pub const PIPELINE_WAITERS_MAX: usize = 16 * 1024;
+/// The maximum number of forced releases that a client has not read in one pipeline. It is not told of further ones.
+pub const PIPELINE_NOTICES_MAX: usize = 256;
+/// The maximum number of requests in progress that a node may forward: all except those in pipelines without `forward`.
+/// It applies separately to waiters, watches and other requests. Above it, they are refused as overloaded.
+pub const FORWARDED_REQUESTS_MAX: usize = 64 * 1024;
+/// The maximum number of places in lines that a node keeps for clients of REST and etcd, including those that it has
+/// yet to give up. Above it, requests that wait are refused as overloaded. All of them fit into the pipeline to a
+/// leader.
+pub const PLACES_KEPT_MAX: usize = PIPELINE_WAITERS_MAX;
+/// Above this number of places, a `Lock` of etcd first reads from its partition. So calls to a partition without a
+/// leader cannot take all places.
+pub const PLACES_UNCHECKED_MAX: usize = PLACES_KEPT_MAX / 16;
+/// The maximum number of waiting requests of all REST watches at one node. A watch has one in each partition that it
+/// watches. Above it, a new watch is refused. The pipeline to a leader takes as many; if other watches also use it,
+/// some are retried.
+pub const WATCHED_PARTITIONS_MAX: usize = PIPELINE_WAITERS_MAX;
+/// A REST watch counts as at least this many requests. Otherwise the watches at one node could take all
+/// [`WATCHERS_MAX_DEFAULT`](super::WATCHERS_MAX_DEFAULT) places of a partition.
+pub const WATCH_WEIGHT_MIN: u32 = 16;
+/// The maximum number of requests in progress in one stream of Kahuna or etcd. At the limit, the stream is not read.
+pub const STREAM_REQUESTS_MAX: usize = 256;
+/// The same for all these streams of one connection, without the first request of each. Above it, a stream ends.
+pub const CONNECTION_STREAM_REQUESTS_MAX: usize = 16 * 1024;
+/// The maximum number of requests in a stream of Kahuna that wait to reach a leader. Further ones get `MustRetry`.
+pub const BATCH_LEADER_WAITERS_MAX: usize = STREAM_REQUESTS_MAX / 2;
+/// The maximum number of partitions in which one call renews or ends a lease of etcd at a time.
+pub const LEASE_REQUESTS_MAX: usize = 128;
+/// The maximum number of requests with which the calls of one connection renew or end leases of etcd. One request of
+/// each call is not counted. At the limit, a call sends one request at a time, and a large lease may end. So the limit
+/// is high: requests to a partition without a leader count until their timeout.
+pub const CONNECTION_LEASE_REQUESTS_MAX: usize = 32 * 1024;
+/// The maximum size of the body of a REST request, in bytes. JSON needs up to six bytes for each byte of a text.
+pub const BODY_BYTES_MAX: usize = 6 * REQUEST_BYTES_MAX;
+/// The maximum time in which the body of a REST request must arrive.
+pub const BODY_TIME_MAX: Duration = Duration::from_secs(10);
+/// The maximum number of items in one page of a list over REST.
+pub const PAGE_ITEMS_MAX: usize = 1000;
+/// Such a page also ends when the texts in its items have this number of bytes, before JSON escapes them.
+pub const PAGE_BYTES_MAX: usize = 512 * 1024;
+/// The maximum number of lists that one connection has requested and not read, and the same for other large replies.
+/// Further calls wait, and are refused after their timeout.
+pub const CONNECTION_LARGE_REPLIES_MAX: usize = 32;
+/// The maximum number of held locks in one update of the web page.
+pub const WEB_ROWS_MAX: usize = 50;
+/// The maximum number of locks with waiters in one update of the web page. Each takes one query.
+pub const WEB_BLOCKED_MAX: usize = 256;
+/// The maximum number of parts that one update of the web page reads from each list of a partition.
+pub const WEB_LIST_PARTS_MAX: usize = 8;
+/// The maximum number of partitions or locks that one update of the web page reads at a time.
+pub const WEB_REQUESTS_MAX: usize = 64;
+/// The maximum number of leases, or of keys of a lease, in a reply to a client of etcd. Above it, the call fails.
+pub const ETCD_LIST_ITEMS_MAX: usize = 64 * 1024;
