@@ -195,6 +195,7 @@ impl LockBuilder {
     }
 
     /// The owner of the lock. Default: a random one. A readable name helps operators to see which program holds a lock.
+    /// It must not begin with `.session/`.
     ///
     /// Two acquisitions with the same owner exclude each other: the owner does not make the lock reentrant. To lock
     /// again at once, await [`LockGuard::release`] first; after a mere drop of the guard, the lock is freed a moment
@@ -266,6 +267,9 @@ impl LockBuilder {
         let info = Info::new(&self.info)?;
         let lock_delay_ms = u32::try_from(millis(self.lock_delay)).unwrap_or(u32::MAX);
         let owner = self.owner.unwrap_or_else(|| self.client.new_owner());
+        if owner.session().is_some() {
+            return Err(ClientError::SessionAsOwner(owner));
+        }
         let id = self.client.new_acquisition();
         let acquisition = Acquisition {
             client: self.client,
@@ -354,9 +358,6 @@ impl Acquisition {
                 }
                 Outcome::Waiting { .. } if left.is_zero() => return Ok(None),
                 Outcome::Waiting { ahead, holder } => self.report(&Waiting::InLine { ahead, holder }),
-                Outcome::LockDoesNotExist if self.wanted.owner.session().is_some() => {
-                    return Err(ClientError::NoSession(self.wanted.owner.clone()));
-                }
                 // `LockDoesNotExist` and `InvalidOwner` come from `confirm`: the hold ended before the extend.
                 Outcome::Busy(_) | Outcome::Paused { .. } | Outcome::LockDoesNotExist | Outcome::InvalidOwner => {
                     if left.is_zero() {

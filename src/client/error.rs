@@ -71,6 +71,11 @@ pub enum ClientError {
          begin with {SESSION_PREFIX}"
     )]
     NoSession(Owner),
+    /// Definite: a session cannot own a guard. The guard could not renew the lock, or notice the end of the session.
+    #[error(
+        "the owner {0} is the name of a session, so this program cannot renew the lock; choose an owner that does not begin with {SESSION_PREFIX}"
+    )]
+    SessionAsOwner(Owner),
     /// The cluster does not keep the events at the position of a watch any more, or never had them. The state of the
     /// locks can be read with a list.
     #[error(

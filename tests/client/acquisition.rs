@@ -315,3 +315,13 @@ fn a_candidate_waits_until_the_leader_resigns() {
     let holder = executor.block_on(async move { client.holder("a").await });
     assert_eq!(holder.unwrap().unwrap().info.as_str(), "second");
 }
+
+/// Symptom: the guard was lost at its first renewal. And until then it claimed the lock, also after its session ended.
+#[test]
+fn a_session_cannot_own_a_guard() {
+    let (mut executor, cluster, client) = setup();
+    cluster.apply(&try_lock(".session/0/s", "me", 60_000));
+    let acquired = acquire(&mut executor, client.lock("a").owner(owner(".session/0/s")));
+    assert!(acquired.unwrap_err().to_string().contains("is the name of a session"));
+    assert_eq!(cluster.holder("a"), None);
+}
