@@ -1,16 +1,17 @@
 //! A lease of etcd whose requests are delayed.
 
 use kapu::client::proxy::{LeaseId, Proxy};
+use kapu::clock::Clock as _;
 use kapu::types::{FencingToken, Identity, Info};
 use tokio::sync::Semaphore;
 
 use super::*;
 
-fn proxy_of(client: Client) -> Proxy {
+fn proxy_of(client: Client, partitions: u32) -> Proxy {
     let places = Semaphore::new(kapu::limits::PLACES_KEPT_MAX).into();
     Proxy::new(
         client,
-        1,
+        partitions,
         Identity::default(),
         places,
         Semaphore::new(kapu::limits::CONNECTION_LEASE_REQUESTS_MAX).into(),
@@ -28,13 +29,13 @@ impl Setup {
     /// Takes the lock `a` for a new lease, after some lost attempts. Returns one of them.
     fn with_lost_attempt() -> (Self, FencingToken, Request) {
         let (mut executor, cluster, client) = setup();
-        let proxy = proxy_of(client);
+        let proxy = proxy_of(client, 1);
         let own = proxy.clone();
         let lease = executor.block_on(async move { own.grant(600_000).await }).unwrap();
         cluster.lock().faults.request_lost = 100;
         let (world, healed) = (executor.world.clone(), cluster.clone());
         let heal = async move {
-            kapu::clock::Clock::sleep(&world, ms(100)).await;
+            world.sleep(ms(100)).await;
             healed.lock().faults.request_lost = 0;
         };
         kapu::env::Spawn::spawn(&executor.world, "heal", Box::pin(heal));
@@ -104,7 +105,7 @@ fn a_hold_of_a_delayed_request_stays_if_a_later_call_has_returned_it() {
 #[test]
 fn a_slow_grant_needs_one_attempt() {
     let (mut executor, cluster, client) = setup();
-    let proxy = proxy_of(client);
+    let proxy = proxy_of(client, 1);
     let grant = || {
         let proxy = proxy.clone();
         async move { proxy.grant(600_000).await }
@@ -116,4 +117,22 @@ fn a_slow_grant_needs_one_attempt() {
     cluster.lock().latency = ms(3_000);
     executor.block_on(grant()).unwrap();
     assert_eq!(cluster.lock().attempts.len(), 1);
+}
+
+/// Symptom: `LeaseTimeToLive` waited for one partition after the other.
+#[test]
+fn the_sessions_of_a_lease_are_read_at_the_same_time() {
+    let mut executor = Executor::new();
+    let (world, cluster) = (executor.world.clone(), Cluster::new(&executor.world, 32, 1));
+    let proxy = proxy_of(client(&world, &cluster, 1), 32);
+    executor.block_on(async move {
+        let lease = proxy.grant(600_000).await.unwrap();
+        for number in 0..100 {
+            let resource = Resource::new(&number.to_string()).unwrap();
+            proxy.lock(lease, resource, Info::default()).await.unwrap().unwrap();
+        }
+        let (began, round_trip) = (world.now(), cluster.lock().latency * 2);
+        assert!(proxy.time_to_live(lease).await.unwrap().unwrap().expires_in_ms > 0);
+        assert_eq!(world.now() - began, round_trip * 4);
+    });
 }

@@ -145,11 +145,13 @@ impl Proxy {
         let Some(links) = self.links(id, lease.home).await? else {
             return Ok(None);
         };
-        for other in links.ready {
+        let time_left = |other: Session| async move {
             let holder = self.client.holder(self.session(id, other.partition).as_str()).await?;
             let holder = holder.filter(|holder| holder.fencing_token == other.token);
-            lease.expires_in_ms = holder.map_or(0, |holder| holder.expires_in_ms.min(lease.expires_in_ms));
-        }
+            Ok(holder.map_or(0, |holder| holder.expires_in_ms))
+        };
+        let times = try_send_each(&self.lease_permits, links.ready, time_left).await?;
+        lease.expires_in_ms = times.into_iter().fold(lease.expires_in_ms, u64::min);
         Ok(Some(lease))
     }
 
