@@ -2,19 +2,15 @@
 //!
 //! With HTTP/2, a client can make thousands of calls, read no reply, and still answer pings. The transport then keeps
 //! all replies in memory. So such a call takes a permit before it builds its reply, and puts the permit into the
-//! extensions of its response. [`hold_until_sent`] then ties the permit to the bytes of the body.
+//! extensions of its response. [`super::unsent`] then ties the permit to the bytes of the body.
 
 use std::sync::Arc;
 
 use axum::extract::{Extension, Request, State};
 use axum::middleware::Next;
 use axum::response::IntoResponse;
-use bytes::Bytes;
-use http::Response;
-use http_body_util::BodyExt as _;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
-use tonic::body::Body;
 
 use super::Entrance;
 use super::grpc::status_of_full;
@@ -32,7 +28,7 @@ pub enum LargeReply {
 }
 
 #[derive(Clone)]
-struct Permit {
+pub struct Permit {
     _shared: Arc<OwnedSemaphorePermit>,
 }
 
@@ -75,28 +71,4 @@ impl LargeReply {
             )),
         }
     }
-}
-
-/// A part of a body. The transport drops it when its last byte is sent, or when the call is cancelled.
-struct Unsent {
-    bytes: Bytes,
-    _permit: Permit,
-}
-
-impl AsRef<[u8]> for Unsent {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
-/// If the response has a permit, keeps that until the whole body is sent.
-pub fn hold_until_sent(mut response: Response<Body>) -> Response<Body> {
-    let Some(permit) = response.extensions_mut().remove::<Permit>() else {
-        return response;
-    };
-    let hold = move |bytes| {
-        let _permit = permit.clone();
-        Bytes::from_owner(Unsent { bytes, _permit })
-    };
-    response.map(|body| Body::new(body.map_frame(move |frame| frame.map_data(&hold))))
 }

@@ -34,6 +34,7 @@ mod streams;
 mod telemetry;
 #[cfg(test)]
 mod tests;
+mod unsent;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 
 use axum::response::IntoResponse as _;
 use futures_util::TryFutureExt as _;
-use futures_util::future::{Either, MapOk, Ready, ready};
+use futures_util::future::{Either, MapOk, Ready, TryJoin, ok, try_join};
 use http::header::{HeaderValue, WWW_AUTHENTICATE};
 use http::{Request, Response};
 use tokio::sync::{Semaphore, watch};
@@ -19,8 +19,8 @@ use tonic::codegen::Service;
 use tonic::service::Routes;
 
 use super::forced::Pipelines;
-use super::large_replies::hold_until_sent;
 use super::principal::Principal;
+use super::unsent::count_until_sent;
 use super::{Backend, Entrance, Options, grpc, health, host, rest};
 use crate::clock::{BoxFuture, SystemClock};
 use crate::limits;
@@ -168,8 +168,11 @@ pub struct Guarded {
     routes: Routes,
 }
 
-/// The call of a known sender.
-type Routed = MapOk<<Routes as Service<Request<Body>>>::Future, fn(Response<Body>) -> Response<Body>>;
+/// The call of a known sender. The join passes its connection to the function; a closure would need an allocation.
+type Routed = MapOk<
+    TryJoin<<Routes as Service<Request<Body>>>::Future, Ready<Result<ConnectionState, Infallible>>>,
+    fn((Response<Body>, ConnectionState)) -> Response<Body>,
+>;
 
 impl Service<Request<Body>> for Guarded {
     type Response = Response<Body>;
@@ -184,16 +187,17 @@ impl Service<Request<Body>> for Guarded {
         match self.port.authenticate(&request) {
             Ok(principal) => {
                 let connection = ConnectionState::of(request.extensions());
-                let entrance = Entrance::new(Arc::clone(&self.port), principal, connection);
+                let entrance = Entrance::new(Arc::clone(&self.port), principal, connection.clone());
                 request.extensions_mut().insert(entrance);
                 let trace = request
                     .headers()
                     .get("traceparent")
                     .and_then(|value| Trace::parse(value.to_str().ok()?));
-                let routed: Routed = self.routes.call(request).map_ok(hold_until_sent);
+                let routed: Routed = try_join(self.routes.call(request), ok(connection))
+                    .map_ok(|(response, connection)| count_until_sent(response, connection));
                 Either::Left(trace::poll_in(trace, routed))
             }
-            Err(denied) => Either::Right(ready(Ok(self.port.refuse(&request, denied)))),
+            Err(denied) => Either::Right(ok(self.port.refuse(&request, denied))),
         }
     }
 }

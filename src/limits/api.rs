@@ -59,6 +59,11 @@ pub const PAGE_BYTES_MAX: usize = 512 * 1024;
 /// The maximum number of lists that one connection has requested and not read, and the same for other large replies.
 /// Further calls wait, and are refused after their timeout.
 pub const CONNECTION_LARGE_REPLIES_MAX: usize = 32;
+/// The maximum memory of the replies that the clients of a node have not read, in bytes. Above it, the node closes
+/// connections with such replies.
+pub const UNREAD_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// The unread replies of a connection count in whole steps of this size. A connection with less is never closed.
+pub const UNREAD_STEP_BYTES: usize = 16 * 1024;
 /// The maximum number of held locks in one update of the web page.
 pub const WEB_ROWS_MAX: usize = 50;
 /// The maximum number of locks with waiters in one update of the web page. Each takes one query.

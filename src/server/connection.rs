@@ -79,8 +79,11 @@ impl Connection {
         }
     }
 
-    /// Checks the deadline, and continues the handshake.
+    /// Checks the unread replies and the deadline, and continues the handshake.
     fn poll_stream(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Stream>>> {
+        if self.state.poll_must_close(context).is_ready() {
+            self.phase = Phase::Failed;
+        }
         if let Some(deadline) = &mut self.deadline {
             if self.missing == 0 && self.state.is_known() {
                 (self.deadline, self.stranger_bytes) = (None, 0);

@@ -8,6 +8,7 @@ mod slots;
 mod state;
 #[cfg(test)]
 mod tests;
+mod unread;
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -25,6 +26,7 @@ use crate::limits;
 use crate::security::channel::describe;
 pub use accept::{Bounds, descriptors_max};
 pub use state::ConnectionState;
+pub use unread::UnreadBytes;
 
 /// How long open connections may take to close when the listener stops.
 const STOP_GRACE: Duration = Duration::from_secs(2);

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::task::{Context, Poll};
 
 use http::header::{AUTHORIZATION, HeaderMap};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::unread::{UnreadBytes, UnreadOfConnection};
 use crate::limits;
 use crate::security::{Authenticated, Certificate, Evidence, Identity};
 
@@ -16,6 +18,8 @@ pub struct ConnectionState(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
+    /// `None` for a peer: its connection carries the requests of many clients.
+    unread: Option<Arc<UnreadOfConnection>>,
     is_introduced: AtomicBool,
     /// The last authentication of each identity. A proxy may use one connection for several.
     clients: Mutex<BTreeMap<Identity, Arc<Authenticated>>>,
@@ -36,6 +40,13 @@ fn permits(cell: &OnceLock<Arc<Semaphore>>, count: usize) -> Arc<Semaphore> {
 }
 
 impl ConnectionState {
+    pub(super) fn new(unread: Option<Arc<UnreadOfConnection>>) -> Self {
+        Self(Arc::new(Shared {
+            unread,
+            ..Shared::default()
+        }))
+    }
+
     /// The state of the connection on which a request has arrived.
     pub fn of(extensions: &http::Extensions) -> Self {
         extensions.get().cloned().unwrap_or_default()
@@ -103,6 +114,19 @@ impl ConnectionState {
     /// The same for replies that need no other node.
     pub fn local_reply_permits(&self) -> Arc<Semaphore> {
         permits(&self.0.local_reply_permits, limits::CONNECTION_LARGE_REPLIES_MAX)
+    }
+
+    /// A counter for one reply, which begins at zero. See [`limits::UNREAD_BYTES_MAX`].
+    pub fn unread_bytes(&self) -> UnreadBytes {
+        UnreadBytes::new(self.0.unread.clone())
+    }
+
+    /// As [`UnreadOfConnection::poll_must_close`].
+    pub(super) fn poll_must_close(&self, context: &Context<'_>) -> Poll<()> {
+        self.0
+            .unread
+            .as_ref()
+            .map_or(Poll::Pending, |unread| unread.poll_must_close(context))
     }
 
     fn clients(&self) -> MutexGuard<'_, BTreeMap<Identity, Arc<Authenticated>>> {

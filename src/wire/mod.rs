@@ -35,7 +35,8 @@ pub use lock::{Logged, decode_logged, decode_query, encode_command, encode_query
 pub use map::{decode_map, decode_map_command, encode_map, encode_map_command};
 pub use refusal::{decode_refusal, encode_refusal};
 pub use reply::{
-    decode_forced_release, decode_reply, encode_forced_release, encode_reply, outcome_from_reply, outcome_to_reply,
+    decode_forced_release, decode_reply, encode_forced_release, encode_reply, memory_of_reply, outcome_from_reply,
+    outcome_to_reply,
 };
 pub use request::{decode_operation, decode_request, encode_request, timeout_for_node, timeout_for_wait, timeout_of};
 pub use status::{decode_status, encode_status};

@@ -1,5 +1,7 @@
 //! The encoding of replies: the outcome of a request, or the error.
 
+use prost::Message as _;
+
 use super::failure::{decode_failure, encode_failure};
 use super::lock::permits_to_part;
 use super::{DecodeError, check_limit, pb};
@@ -23,6 +25,21 @@ pub fn encode_reply(id: u64, result: &Result<Outcome, RequestError>) -> pb::Pipe
         leader_address: String::new(),
         stream_time_ms: 0,
     }
+}
+
+/// The approximate memory of a reply, in bytes. A short item of a list takes far more memory than bytes on the wire.
+#[must_use]
+pub fn memory_of_reply(reply: &pb::PipelineReply) -> usize {
+    let items = match &reply.result {
+        Some(PbResult::Reply(pb::LockReply {
+            listed: Some(listed), ..
+        })) => size_of_val(&*listed.items),
+        Some(PbResult::Reply(pb::LockReply {
+            watched: Some(watched), ..
+        })) => size_of_val(&*watched.events),
+        _ => 0,
+    };
+    size_of_val(reply) + items + reply.encoded_len()
 }
 
 /// Encodes the notice that a hold was ended by force.

@@ -25,9 +25,10 @@ use crate::clock::{BoxFuture, Clock as _, SystemClock, millis};
 use crate::error::{LeaderHint, NotLeader, Overloaded, RequestError};
 use crate::limits;
 use crate::lock::{Outcome, Request};
+use crate::server::UnreadBytes;
 use crate::trace::{self, Trace};
 use crate::types::{ClusterId, Term};
-use crate::wire::{decode_request, encode_reply, pb, timeout_of};
+use crate::wire::{decode_request, encode_reply, memory_of_reply, pb, timeout_of};
 use pb::pipeline_request::Operation;
 
 /// The replies of one pipeline.
@@ -44,7 +45,7 @@ pub(super) struct Pipeline {
     /// The last cluster that was checked against the cluster map: usually all requests of a stream are for the same
     /// cluster.
     cluster: ClusterId,
-    ready: mpsc::UnboundedReceiver<(Kind, pb::PipelineReply)>,
+    ready: mpsc::UnboundedReceiver<(Kind, UnreadBytes, pb::PipelineReply)>,
     notices: Notices,
     reply_queue: ReplyQueue,
     /// Runs the requests that may be forwarded; `None` until the first one. Each puts its reply into the queue.
@@ -56,7 +57,7 @@ pub(super) struct Pipeline {
 }
 
 /// Takes the replies for a client, each with the kind of its request.
-type ReplyQueue = mpsc::UnboundedSender<(Kind, pb::PipelineReply)>;
+type ReplyQueue = mpsc::UnboundedSender<(Kind, UnreadBytes, pb::PipelineReply)>;
 
 /// How a request is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,7 +162,7 @@ impl Pipeline {
         let (id, checked) = decode_request(request);
         let answer = PendingReply {
             id,
-            replies: Some((kind, self.reply_queue.clone())),
+            replies: Some((kind, self.entrance.connection.unread_bytes(), self.reply_queue.clone())),
         };
         let checked = accepted.and(counted).and_then(|()| Ok(checked?));
         match checked.and_then(|request| self.entrance.check_term(&request, term).map(|()| request)) {
@@ -225,7 +226,7 @@ impl Stream for Pipeline {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.read_requests(context);
-        if let Poll::Ready(Some((kind, mut reply))) = self.ready.poll_recv(context) {
+        if let Poll::Ready(Some((kind, _unread, mut reply))) = self.ready.poll_recv(context) {
             reply.stream_time_ms = self.stream_time_ms();
             self.open.remove(kind);
             return Poll::Ready(Some(Ok(reply)));
@@ -248,7 +249,7 @@ impl Stream for Pipeline {
 /// Sends the reply to one request. If it is dropped unused, the reply is `Unknown`, so that no client waits forever.
 struct PendingReply {
     id: u64,
-    replies: Option<(Kind, ReplyQueue)>,
+    replies: Option<(Kind, UnreadBytes, ReplyQueue)>,
 }
 
 impl PendingReply {
@@ -258,13 +259,17 @@ impl PendingReply {
     }
 
     fn reply(&mut self, result: &Result<Outcome, RequestError>, leader: Option<String>) {
-        if let Some((kind, replies)) = self.replies.take() {
+        // A partition may answer thousands of requests before the task of a closing connection runs.
+        if let Some((kind, mut unread, replies)) = self.replies.take()
+            && !unread.is_closing()
+        {
             let reply = pb::PipelineReply {
                 leader_address: leader.unwrap_or_default(),
                 ..encode_reply(self.id, result)
             };
+            unread.add(memory_of_reply(&reply));
             // The send fails if the client has gone.
-            let _ = replies.send((kind, reply));
+            let _ = replies.send((kind, unread, reply));
         }
     }
 }

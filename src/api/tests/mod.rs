@@ -8,6 +8,7 @@ mod entry_points;
 mod pipeline;
 mod serving;
 mod unary;
+mod unread;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};

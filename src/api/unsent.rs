@@ -1,0 +1,42 @@
+//! Counts the body of each response until the transport has sent it.
+//!
+//! The transport takes the parts of a body also if the client reads nothing. It drops a part when its last byte is
+//! sent, or when the call is cancelled. So each part carries what it counts towards: the unread replies of its
+//! connection (`server/unread.rs`), and the permit of a [large reply](super::large_replies).
+
+use bytes::Bytes;
+use http::Response;
+use http_body_util::BodyExt as _;
+use tonic::body::Body;
+
+use super::large_replies::Permit;
+use crate::server::{ConnectionState, UnreadBytes};
+
+/// The approximate memory that the transport needs for a part, without its bytes.
+const PART_COST_BYTES: usize = 400;
+
+struct Part {
+    bytes: Bytes,
+    _unread: UnreadBytes,
+    _permit: Option<Permit>,
+}
+
+impl AsRef<[u8]> for Part {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+pub fn count_until_sent(mut response: Response<Body>, connection: ConnectionState) -> Response<Body> {
+    let permit = response.extensions_mut().remove::<Permit>();
+    let count = move |bytes: Bytes| {
+        let mut unread = connection.unread_bytes();
+        unread.add(PART_COST_BYTES + bytes.len());
+        Bytes::from_owner(Part {
+            bytes,
+            _unread: unread,
+            _permit: permit.clone(),
+        })
+    };
+    response.map(|body| Body::new(body.map_frame(move |frame| frame.map_data(&count))))
+}

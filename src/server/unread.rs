@@ -1,0 +1,229 @@
+//! Limits the memory of the replies that the clients of a port have not read.
+//!
+//! Streams and connections have limits of their own, but their sum is far more than the memory of a machine. A node
+//! also cannot refuse a request early enough: it does not know the size of the reply, or whether the client will read
+//! it. So above the limit, the port closes one connection. Its client keeps its locks, and can connect again.
+//!
+//! The port closes the connection with the greatest product of size and age of its unread replies. By size alone, many
+//! hung clients could fill the port, and each burst of a healthy client would then close its connection. By age alone,
+//! one greedy client would close the connections of all slow ones.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::task::AtomicWaker;
+
+use crate::clock::{Clock as _, SystemClock};
+use crate::limits::{UNREAD_BYTES_MAX, UNREAD_STEP_BYTES};
+use crate::warning::RareWarning;
+
+/// The unread replies of all connections of a port.
+#[derive(Default)]
+pub(super) struct UnreadOfPort {
+    table: Mutex<Table>,
+    last_number: AtomicUsize,
+    warning: RareWarning,
+}
+
+/// The unread replies of one connection.
+pub(super) struct UnreadOfConnection {
+    port: Arc<UnreadOfPort>,
+    number: usize,
+    client: SocketAddr,
+    bytes: AtomicUsize,
+    must_close: AtomicBool,
+    /// The task that serves the connection.
+    task: AtomicWaker,
+}
+
+/// Counts the memory of one reply, until this is dropped.
+pub struct UnreadBytes {
+    /// `None` at a port without the limit.
+    connection: Option<Arc<UnreadOfConnection>>,
+    bytes: usize,
+}
+
+/// The open connections with at least [`UNREAD_STEP_BYTES`], by their numbers.
+#[derive(Default)]
+struct Table {
+    rows: BTreeMap<usize, Row>,
+    /// The sum of the rows.
+    bytes: usize,
+}
+
+struct Row {
+    connection: Arc<UnreadOfConnection>,
+    /// Rounded down to whole steps.
+    bytes: usize,
+    since: Duration,
+}
+
+impl UnreadOfPort {
+    pub fn add_connection(self: &Arc<Self>, client: SocketAddr) -> Arc<UnreadOfConnection> {
+        Arc::new(UnreadOfConnection {
+            port: Arc::clone(self),
+            number: self.last_number.fetch_add(1, Relaxed),
+            client,
+            bytes: AtomicUsize::default(),
+            must_close: AtomicBool::default(),
+            task: AtomicWaker::new(),
+        })
+    }
+
+    /// Reads the counter of a connection, and closes connections until the port is within its limit.
+    fn update(&self, connection: &Arc<UnreadOfConnection>, now: Duration) {
+        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        table.update(connection, now);
+        while table.bytes > UNREAD_BYTES_MAX {
+            let Row { connection, bytes, .. } = table.remove_worst(now);
+            connection.must_close.store(true, Relaxed);
+            connection.task.wake();
+            let (client, kib, mib) = (connection.client, bytes >> 10, UNREAD_BYTES_MAX >> 20);
+            self.warning.warn(
+                &SystemClock,
+                format_args!(
+                    "closing the connection of {client}: it has {kib} KiB of unread replies, and the limit for all clients is {mib} MiB. \
+                     Check whether this client hangs"
+                ),
+            );
+        }
+    }
+}
+
+impl Table {
+    fn update(&mut self, connection: &Arc<UnreadOfConnection>, now: Duration) {
+        let since = self.remove(connection.number).map_or(now, |row| row.since);
+        let bytes = in_steps(connection.bytes.load(Relaxed));
+        // A connection that is being closed frees its memory soon. It must not cost others their connections.
+        if bytes > 0 && !connection.must_close.load(Relaxed) {
+            let (number, connection) = (connection.number, Arc::clone(connection));
+            self.rows.insert(
+                number,
+                Row {
+                    connection,
+                    bytes,
+                    since,
+                },
+            );
+            self.bytes += bytes;
+        }
+    }
+
+    fn remove_worst(&mut self, now: Duration) -> Row {
+        let weight = |row: &&Row| row.bytes as u128 * now.saturating_sub(row.since).as_nanos();
+        let worst = self.rows.values().max_by_key(weight).map(|row| row.connection.number);
+        worst
+            .and_then(|number| self.remove(number))
+            .expect("the table is not empty")
+    }
+
+    fn remove(&mut self, number: usize) -> Option<Row> {
+        self.rows.remove(&number).inspect(|row| self.bytes -= row.bytes)
+    }
+}
+
+impl UnreadOfConnection {
+    /// Completes when the port needs the memory of this connection.
+    pub fn poll_must_close(&self, context: &Context<'_>) -> Poll<()> {
+        self.task.register(context.waker());
+        match self.must_close.load(Relaxed) {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        }
+    }
+
+    /// Most replies stay within a step, and so need no mutex.
+    fn report_change(self: &Arc<Self>, before: usize, after: usize) {
+        if in_steps(before) != in_steps(after) {
+            self.port.update(self, SystemClock.now());
+        }
+    }
+}
+
+impl UnreadBytes {
+    pub(super) const fn new(connection: Option<Arc<UnreadOfConnection>>) -> Self {
+        Self { connection, bytes: 0 }
+    }
+
+    /// Counts these bytes, too. That may close this connection or another one.
+    pub fn add(&mut self, bytes: usize) {
+        if let Some(connection) = &self.connection {
+            self.bytes += bytes;
+            let before = connection.bytes.fetch_add(bytes, Relaxed);
+            connection.report_change(before, before + bytes);
+        }
+    }
+
+    /// Whether the connection is being closed, so that its client will never read this reply.
+    pub fn is_closing(&self) -> bool {
+        self.connection
+            .as_ref()
+            .is_some_and(|connection| connection.must_close.load(Relaxed))
+    }
+}
+
+impl Drop for UnreadBytes {
+    fn drop(&mut self) {
+        if let Some(connection) = &self.connection {
+            let before = connection.bytes.fetch_sub(self.bytes, Relaxed);
+            connection.report_change(before, before - self.bytes);
+        }
+    }
+}
+
+const fn in_steps(bytes: usize) -> usize {
+    bytes - bytes % UNREAD_STEP_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each step is a second, a connection, and its unread percent of the limit. Returns the closed connections.
+    fn closed_after(steps: &[(u64, usize, usize)]) -> Vec<usize> {
+        let port = Arc::<UnreadOfPort>::default();
+        let connections = [0; 4].map(|_| port.add_connection(([127, 0, 0, 1], 1).into()));
+        for &(second, number, percent) in steps {
+            connections[number]
+                .bytes
+                .store(UNREAD_BYTES_MAX / 100 * percent, Relaxed);
+            port.update(&connections[number], Duration::from_secs(second));
+        }
+        Vec::from_iter((0..4).filter(|number| connections[*number].must_close.load(Relaxed)))
+    }
+
+    #[test]
+    fn a_burst_of_a_healthy_client_closes_a_hung_one() {
+        assert_eq!(
+            closed_after(&[
+                (0, 3, 40),
+                (1, 3, 0),
+                (2, 0, 30),
+                (3, 1, 30),
+                (4, 2, 30),
+                (9, 3, 5),
+                (10, 3, 35)
+            ]),
+            [0]
+        );
+    }
+
+    #[test]
+    fn a_greedy_client_loses_only_its_own_connection() {
+        assert_eq!(closed_after(&[(0, 0, 1), (9, 1, 50), (10, 1, 100), (11, 1, 150)]), [1]);
+    }
+
+    #[test]
+    fn the_port_forgets_a_connection_without_unread_replies() {
+        let port = Arc::<UnreadOfPort>::default();
+        let mut reply = UnreadBytes::new(Some(port.add_connection(([127, 0, 0, 1], 1).into())));
+        reply.add(UNREAD_BYTES_MAX);
+        assert!(!reply.is_closing());
+        drop(reply);
+        assert_eq!(Arc::strong_count(&port), 1);
+    }
+}
