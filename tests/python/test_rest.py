@@ -577,3 +577,9 @@ def test_extend_explains_that_a_session_renews_its_locks(follower, name, partiti
     assert problem(reply) == (400, "invalid-input") and "extend the session itself" in reply.text
     flags = ["--owner", session, "--ttl=1m", "--endpoints", follower.address]
     assert "extend the session itself" in kapu("extend", name, *flags, code=2)
+
+
+def test_a_forced_release_names_its_wrong_token(follower, name):
+    wrong = success(lock(follower, name, "a"))["fencing_token"] + 1
+    reply = follower.post("/v1/force-release", resource=name, fencing_token=wrong)
+    assert reply.status_code == 409 and f"has the token {wrong};" in reply.json()["detail"]

@@ -65,7 +65,8 @@ struct Locked {
 
 /// Take a lock
 ///
-/// If the owner already holds it, this prolongs the lease. A busy lock is the error 423, which names the holder.
+/// If the owner already holds it, this prolongs the lease; send the same `acquisition` and `permits` as before. A busy
+/// lock is the error 423, which names the holder.
 #[utoipa::path(post, path = "/v1/lock", request_body = Lock, responses(
     (status = OK, body = Locked),
     (status = LOCKED, description = "The lock is busy", body = Problem, content_type = "application/problem+json"),
@@ -321,7 +322,17 @@ pub async fn force_release(Extension(entrance): Node, Json(body): Json<ForceRele
         fencing_token: body.fencing_token,
         skips_delay: body.skips_delay,
     };
-    answer(&entrance, request.try_into()?, unlocked).await
+    let reply = |outcome| match outcome {
+        Outcome::InvalidOwner => Err(Problem::new(
+            Kind::OtherHolder,
+            format!(
+                "no hold of this lock has the token {}; GET /v1/locks shows the holders and their tokens",
+                body.fencing_token
+            ),
+        )),
+        other => Ok(unlocked(other)?),
+    };
+    answer(&entrance, request.try_into()?, reply).await
 }
 
 #[cfg(test)]
