@@ -71,8 +71,8 @@ pub struct DevArgs {
         default_value_t
     )]
     peer_protocol: PeerProtocol,
-    /// A command to run with KAPU_ENDPOINTS and KAPU_CLUSTER set, and with `kapu` on its PATH; when it ends, the
-    /// cluster stops
+    /// A command to run with KAPU_ENDPOINTS and KAPU_CLUSTER set, and with the folder of this program on its PATH; when
+    /// it ends, the cluster stops
     #[arg(last = true, value_name = "CMD")]
     command: Vec<OsString>,
 }
