@@ -1,7 +1,7 @@
 //! All fixed limits of kapu.
 //!
 //! The modules that enforce a limit also have the tests for it. Limits that an operator can change are in
-//! [`crate::config`].
+//! [`crate::config`]. `limits/api.rs` has those for the calls and streams at the port for clients.
 
 mod api;
 mod checks;
@@ -373,11 +373,6 @@ pub const SECURITY_FILE_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const DISCOVERED_MAX: usize = 256;
 /// The maximum size of a reply of a service registry, in bytes.
 pub const REGISTRY_REPLY_BYTES_MAX: usize = DISCOVERED_MAX * 4096;
-/// The maximum number of open streams and unary calls of one client connection. Above it they wait at the client.
-pub const CONNECTION_STREAMS_MAX: u32 = 4 * 1024;
-/// The maximum number of etcd's calls that wait on one connection: `Lock`, `Campaign` and `Observe`. Above it they are
-/// refused, so that the calls which renew and free the locks still get a stream.
-pub const CONNECTION_WAITERS_MAX: usize = CONNECTION_STREAMS_MAX as usize / 4 * 3;
 /// The maximum size of a client's request, in bytes.
 pub const REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// The maximum size of the reply to a request, in bytes. A client refuses greater ones.

@@ -2,7 +2,9 @@
 //!
 //! With HTTP/2, a client can make thousands of calls, read no reply, and still answer pings. The transport then keeps
 //! all replies in memory. So such a call takes a permit before it builds its reply, and puts the permit into the
-//! extensions of its response. [`super::unsent`] then ties the permit to the bytes of the body.
+//! extensions of its response. [`super::unread`] then ties the permit to the bytes of the body.
+//!
+//! This limit only delays the calls of one connection. `server/unread.rs` limits the sum, and closes connections.
 
 use std::sync::Arc;
 
@@ -27,6 +29,7 @@ pub enum LargeReply {
     Local,
 }
 
+/// The permit of one call, shared by the parts of its body.
 #[derive(Clone)]
 pub struct Permit {
     _shared: Arc<OwnedSemaphorePermit>,

@@ -34,7 +34,7 @@ mod streams;
 mod telemetry;
 #[cfg(test)]
 mod tests;
-mod unsent;
+mod unread;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -20,7 +20,7 @@ use tonic::service::Routes;
 
 use super::forced::Pipelines;
 use super::principal::Principal;
-use super::unsent::count_until_sent;
+use super::unread::count_until_sent;
 use super::{Backend, Entrance, Options, grpc, health, host, rest};
 use crate::clock::{BoxFuture, SystemClock};
 use crate::limits;
@@ -168,7 +168,8 @@ pub struct Guarded {
     routes: Routes,
 }
 
-/// The call of a known sender. The join passes its connection to the function; a closure would need an allocation.
+/// The call of a known sender. `TryJoin` only carries the connection to [`count_until_sent`]. The type of a capturing
+/// closure has no name, so the future would need a `Box`.
 type Routed = MapOk<
     TryJoin<<Routes as Service<Request<Body>>>::Future, Ready<Result<ConnectionState, Infallible>>>,
     fn((Response<Body>, ConnectionState)) -> Response<Body>,

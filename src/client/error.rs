@@ -65,7 +65,8 @@ pub enum ClientError {
     /// Definite: a limit is reached: for held locks, for the waiters of a lock, or for watchers.
     #[error(transparent)]
     Full(#[from] Full),
-    /// Definite: the owner is the name of a session that does not exist in the partition of the lock.
+    /// Definite: the owner is the name of a session that does not exist in the partition of the lock. Only REST and the
+    /// command line return this.
     #[error(
         "the owner {0} is the name of a session, but the partition of this lock has no such session; open it first, or choose an owner that does not \
          begin with {SESSION_PREFIX}"
@@ -73,7 +74,7 @@ pub enum ClientError {
     NoSession(Owner),
     /// Definite: a session cannot own a guard. The guard could not renew the lock, or notice the end of the session.
     #[error(
-        "the owner {0} is the name of a session, so this program cannot renew the lock; choose an owner that does not begin with {SESSION_PREFIX}"
+        "the owner {0} is the name of a session, which cannot own a lock that this program renews; choose an owner that does not begin with {SESSION_PREFIX}"
     )]
     SessionAsOwner(Owner),
     /// The cluster does not keep the events at the position of a watch any more, or never had them. The state of the

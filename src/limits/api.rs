@@ -4,6 +4,11 @@ use std::time::Duration;
 
 use super::REQUEST_BYTES_MAX;
 
+/// The maximum number of open streams and unary calls of one client connection. Above it they wait at the client.
+pub const CONNECTION_STREAMS_MAX: u32 = 4 * 1024;
+/// The maximum number of etcd's calls that wait on one connection: `Lock`, `Campaign` and `Observe`. Above it they are
+/// refused, so that the calls which renew and free the locks still get a stream.
+pub const CONNECTION_WAITERS_MAX: usize = CONNECTION_STREAMS_MAX as usize / 4 * 3;
 /// The flow control window of a client's stream: the maximum size of requests that the node has not read yet.
 ///
 /// The HTTP/2 library closes a connection with too many small unread frames: each frame costs 256 bytes minus its

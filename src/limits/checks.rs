@@ -10,7 +10,8 @@ const _: () = {
     assert!(STREAM_REQUESTS_MAX * LEASE_REQUESTS_MAX <= CONNECTION_LEASE_REQUESTS_MAX);
     let streams = CONNECTION_STREAMS_MAX as usize + CONNECTION_STREAM_REQUESTS_MAX + CONNECTION_LEASE_REQUESTS_MAX;
     assert!(streams + 2 * PIPELINE_REQUESTS_MAX <= FORWARDED_REQUESTS_MAX);
-    // One full pipeline, or one large reply, does not close its connection.
+    // One large reply fits, and so do the replies to the requests in progress of a pipeline, without its waiters and
+    // watches. The factor is a margin for the overhead in memory.
     assert!(PIPELINE_REQUESTS_MAX * REPLY_BYTES_MAX * 2 <= UNREAD_BYTES_MAX);
     assert!(STATUS_BYTES_MAX * 2 <= UNREAD_BYTES_MAX);
     assert!(ETCD_LIST_ITEMS_MAX * RESOURCE_BYTES_MAX * 2 <= UNREAD_BYTES_MAX);

@@ -24,7 +24,7 @@ pub(super) const PREFACE_BYTES: usize = 24;
 const PROBE_INTERVAL: Duration = Duration::from_millis((limits::HTTP1_SILENT_MS / (PROBES_MAX + 1)) as u64);
 const PROBES_MAX: u32 = 3;
 /// While a connection of HTTP/1.1 is not read, the system is asked at this interval whether it is closed.
-const UNREAD_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const CLOSE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const STRANGER_PAUSE: Duration = Duration::from_millis(1);
 
 /// A connection that counts towards the limit of its port.
@@ -46,7 +46,7 @@ pub struct Connection {
     is_http1: Option<bool>,
     /// Whether a read waits for bytes. It also notices the end of the connection.
     is_read_pending: bool,
-    unread_check: Option<BoxFuture<'static, ()>>,
+    close_check: Option<BoxFuture<'static, ()>>,
     authority: AuthorityRepair,
     _slot: OwnedSemaphorePermit,
 }
@@ -73,7 +73,7 @@ impl Connection {
             pause: None,
             is_http1: None,
             is_read_pending: false,
-            unread_check: None,
+            close_check: None,
             authority: AuthorityRepair::new(),
             _slot: slot,
         }
@@ -141,15 +141,15 @@ impl Connection {
 
     /// Completes when a client of HTTP/1.1 has closed a connection that is not read. After any byte behind a request,
     /// hyper reads no more until it has replied. So it would keep a waiter in its line after the client has gone.
-    fn poll_closed_unread(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    fn poll_client_closed(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let (Phase::Open(stream), Some(true), false) = (&self.phase, self.is_http1, self.is_read_pending) else {
-            self.unread_check = None;
+            self.close_check = None;
             return Poll::Pending;
         };
         loop {
-            let start = || SystemClock.sleep(UNREAD_CHECK_INTERVAL);
-            ready!(self.unread_check.get_or_insert_with(start).as_mut().poll(context));
-            self.unread_check = None;
+            let start = || SystemClock.sleep(CLOSE_CHECK_INTERVAL);
+            ready!(self.close_check.get_or_insert_with(start).as_mut().poll(context));
+            self.close_check = None;
             if is_closed(stream.socket()) {
                 return Poll::Ready(());
             }
@@ -228,7 +228,7 @@ impl AsyncWrite for Connection {
 
     /// hyper calls this each time that its task wakes, also if it has written nothing.
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.poll_closed_unread(context).is_ready() {
+        if self.poll_client_closed(context).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         ready!(self.poll_stream(context))?.poll_flush(context)

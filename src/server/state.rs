@@ -117,7 +117,7 @@ impl ConnectionState {
     }
 
     /// A counter for one reply, which begins at zero. See [`limits::UNREAD_BYTES_MAX`].
-    pub fn unread_bytes(&self) -> UnreadBytes {
+    pub fn new_reply_counter(&self) -> UnreadBytes {
         UnreadBytes::new(self.0.unread.clone())
     }
 

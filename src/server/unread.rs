@@ -7,6 +7,9 @@
 //! The port closes the connection with the greatest product of size and age of its unread replies. By size alone, many
 //! hung clients could fill the port, and each burst of a healthy client would then close its connection. By age alone,
 //! one greedy client would close the connections of all slow ones.
+//!
+//! `api/unread.rs` counts the bodies of all responses. A protocol with a long queue of replies must also count that
+//! queue, as `api/grpc/pipeline.rs` does. The port for peers has only the limits of each stream.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,7 +28,7 @@ use crate::warning::RareWarning;
 #[derive(Default)]
 pub(super) struct UnreadOfPort {
     table: Mutex<Table>,
-    last_number: AtomicUsize,
+    next_number: AtomicUsize,
     warning: RareWarning,
 }
 
@@ -59,14 +62,18 @@ struct Row {
     connection: Arc<UnreadOfConnection>,
     /// Rounded down to whole steps.
     bytes: usize,
+    /// When the client has last caught up: it had then read as many bytes as were unread at the previous such time.
+    /// So the replies of a client that keeps reading stay young, even if it always has some unread ones.
     since: Duration,
+    /// The bytes that the client must read to catch up again.
+    old_bytes: usize,
 }
 
 impl UnreadOfPort {
     pub fn add_connection(self: &Arc<Self>, client: SocketAddr) -> Arc<UnreadOfConnection> {
         Arc::new(UnreadOfConnection {
             port: Arc::clone(self),
-            number: self.last_number.fetch_add(1, Relaxed),
+            number: self.next_number.fetch_add(1, Relaxed),
             client,
             bytes: AtomicUsize::default(),
             must_close: AtomicBool::default(),
@@ -96,9 +103,17 @@ impl UnreadOfPort {
 
 impl Table {
     fn update(&mut self, connection: &Arc<UnreadOfConnection>, now: Duration) {
-        let since = self.remove(connection.number).map_or(now, |row| row.since);
         let bytes = in_steps(connection.bytes.load(Relaxed));
-        // A connection that is being closed frees its memory soon. It must not cost others their connections.
+        let (since, old_bytes) = match self.remove(connection.number) {
+            Some(row)
+                if let read = row.bytes.saturating_sub(bytes)
+                    && read < row.old_bytes =>
+            {
+                (row.since, row.old_bytes - read)
+            }
+            _ => (now, bytes),
+        };
+        // A closing connection frees its memory soon. If it counted, the port would close further connections.
         if bytes > 0 && !connection.must_close.load(Relaxed) {
             let (number, connection) = (connection.number, Arc::clone(connection));
             self.rows.insert(
@@ -107,6 +122,7 @@ impl Table {
                     connection,
                     bytes,
                     since,
+                    old_bytes,
                 },
             );
             self.bytes += bytes;
@@ -183,11 +199,11 @@ const fn in_steps(bytes: usize) -> usize {
 mod tests {
     use super::*;
 
-    /// Each step is a second, a connection, and its unread percent of the limit. Returns the closed connections.
-    fn closed_after(steps: &[(u64, usize, usize)]) -> Vec<usize> {
+    /// An update is (time in seconds, connection, unread bytes in percent of the limit).
+    fn closed_after(updates: &[(u64, usize, usize)]) -> Vec<usize> {
         let port = Arc::<UnreadOfPort>::default();
         let connections = [0; 4].map(|_| port.add_connection(([127, 0, 0, 1], 1).into()));
-        for &(second, number, percent) in steps {
+        for &(second, number, percent) in updates {
             connections[number]
                 .bytes
                 .store(UNREAD_BYTES_MAX / 100 * percent, Relaxed);
@@ -215,6 +231,13 @@ mod tests {
     #[test]
     fn a_greedy_client_loses_only_its_own_connection() {
         assert_eq!(closed_after(&[(0, 0, 1), (9, 1, 50), (10, 1, 100), (11, 1, 150)]), [1]);
+    }
+
+    #[test]
+    fn a_client_that_keeps_reading_does_not_grow_old() {
+        let mut updates = Vec::from_iter((0..3600).flat_map(|second| [(second, 0, 3), (second, 0, 2)]));
+        updates.extend([(3600, 1, 50), (3610, 1, 100)]);
+        assert_eq!(closed_after(&updates), [1]);
     }
 
     #[test]

@@ -45,7 +45,7 @@ pub(super) struct Pipeline {
     /// The last cluster that was checked against the cluster map: usually all requests of a stream are for the same
     /// cluster.
     cluster: ClusterId,
-    ready: mpsc::UnboundedReceiver<(Kind, UnreadBytes, pb::PipelineReply)>,
+    ready: mpsc::UnboundedReceiver<QueuedReply>,
     notices: Notices,
     reply_queue: ReplyQueue,
     /// Runs the requests that may be forwarded; `None` until the first one. Each puts its reply into the queue.
@@ -56,8 +56,14 @@ pub(super) struct Pipeline {
     peer_since: Option<Duration>,
 }
 
-/// Takes the replies for a client, each with the kind of its request.
-type ReplyQueue = mpsc::UnboundedSender<(Kind, UnreadBytes, pb::PipelineReply)>;
+type ReplyQueue = mpsc::UnboundedSender<QueuedReply>;
+
+struct QueuedReply {
+    reply: pb::PipelineReply,
+    kind: Kind,
+    /// Counts the reply until it leaves the queue. `api/unread.rs` then counts its encoded bytes.
+    _unread: UnreadBytes,
+}
 
 /// How a request is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,7 +168,9 @@ impl Pipeline {
         let (id, checked) = decode_request(request);
         let answer = PendingReply {
             id,
-            replies: Some((kind, self.entrance.connection.unread_bytes(), self.reply_queue.clone())),
+            kind,
+            unread: Some(self.entrance.connection.new_reply_counter()),
+            queue: self.reply_queue.clone(),
         };
         let checked = accepted.and(counted).and_then(|()| Ok(checked?));
         match checked.and_then(|request| self.entrance.check_term(&request, term).map(|()| request)) {
@@ -226,7 +234,7 @@ impl Stream for Pipeline {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.read_requests(context);
-        if let Poll::Ready(Some((kind, _unread, mut reply))) = self.ready.poll_recv(context) {
+        if let Poll::Ready(Some(QueuedReply { mut reply, kind, .. })) = self.ready.poll_recv(context) {
             reply.stream_time_ms = self.stream_time_ms();
             self.open.remove(kind);
             return Poll::Ready(Some(Ok(reply)));
@@ -247,9 +255,13 @@ impl Stream for Pipeline {
 }
 
 /// Sends the reply to one request. If it is dropped unused, the reply is `Unknown`, so that no client waits forever.
+/// A connection that is being closed gets no reply.
 struct PendingReply {
     id: u64,
-    replies: Option<(Kind, UnreadBytes, ReplyQueue)>,
+    kind: Kind,
+    /// `None` after the reply.
+    unread: Option<UnreadBytes>,
+    queue: ReplyQueue,
 }
 
 impl PendingReply {
@@ -260,7 +272,7 @@ impl PendingReply {
 
     fn reply(&mut self, result: &Result<Outcome, RequestError>, leader: Option<String>) {
         // A partition may answer thousands of requests before the task of a closing connection runs.
-        if let Some((kind, mut unread, replies)) = self.replies.take()
+        if let Some(mut unread) = self.unread.take()
             && !unread.is_closing()
         {
             let reply = pb::PipelineReply {
@@ -269,7 +281,11 @@ impl PendingReply {
             };
             unread.add(memory_of_reply(&reply));
             // The send fails if the client has gone.
-            let _ = replies.send((kind, unread, reply));
+            let _ = self.queue.send(QueuedReply {
+                reply,
+                kind: self.kind,
+                _unread: unread,
+            });
         }
     }
 }

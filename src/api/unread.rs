@@ -1,8 +1,8 @@
 //! Counts the body of each response until the transport has sent it.
 //!
 //! The transport takes the parts of a body also if the client reads nothing. It drops a part when its last byte is
-//! sent, or when the call is cancelled. So each part carries what it counts towards: the unread replies of its
-//! connection (`server/unread.rs`), and the permit of a [large reply](super::large_replies).
+//! sent, or when the call is cancelled. So each part owns its [`UnreadBytes`], and the permit of a
+//! [large reply](super::large_replies). Dropping the part releases both.
 
 use bytes::Bytes;
 use http::Response;
@@ -27,10 +27,11 @@ impl AsRef<[u8]> for Part {
     }
 }
 
+/// Wraps each part of the body. Takes the permit out of the response, if it has one.
 pub fn count_until_sent(mut response: Response<Body>, connection: ConnectionState) -> Response<Body> {
     let permit = response.extensions_mut().remove::<Permit>();
     let count = move |bytes: Bytes| {
-        let mut unread = connection.unread_bytes();
+        let mut unread = connection.new_reply_counter();
         unread.add(PART_COST_BYTES + bytes.len());
         Bytes::from_owner(Part {
             bytes,
