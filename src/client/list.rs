@@ -130,7 +130,7 @@ impl List {
         let (mut unasked, mut requests) = (self.to_ask.clone(), FuturesUnordered::new());
         while !self.to_ask.is_empty() {
             // Without a permit, still send one request: other lists may hold them all while they wait for a leader.
-            while let permit = client.list_permit()
+            while let permit = client.list_permits().try_acquire().ok()
                 && (permit.is_some() || requests.is_empty())
                 && let Some((partition, range)) = unasked.pop_first()
             {

@@ -47,11 +47,11 @@ pub const STREAM_REQUESTS_MAX: usize = 256;
 pub const CONNECTION_STREAM_REQUESTS_MAX: usize = 16 * 1024;
 /// The maximum number of requests in a stream of Kahuna that wait to reach a leader. Further ones get `MustRetry`.
 pub const BATCH_LEADER_WAITERS_MAX: usize = STREAM_REQUESTS_MAX / 2;
-/// The maximum number of partitions in which one call reads, renews or ends a lease of etcd at a time.
+/// The maximum number of partitions in which one call renews or ends a lease of etcd at a time.
 pub const LEASE_REQUESTS_MAX: usize = 128;
-/// The maximum number of requests with which the calls of one connection read, renew or end leases of etcd. One request
-/// of each call is not counted. At the limit, a call sends one request at a time, and a large lease may end. So the
-/// limit is high: requests to a partition without a leader count until their timeout.
+/// The maximum number of requests with which the calls of one connection renew or end leases of etcd. One request of
+/// each call is not counted. At the limit, a call sends one request at a time, and a large lease may end. So the limit
+/// is high: requests to a partition without a leader count until their timeout.
 pub const CONNECTION_LEASE_REQUESTS_MAX: usize = 32 * 1024;
 /// The maximum size of the body of a REST request, in bytes. JSON needs up to six bytes for each byte of a text.
 pub const BODY_BYTES_MAX: usize = 6 * REQUEST_BYTES_MAX;

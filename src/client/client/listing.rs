@@ -1,6 +1,6 @@
 //! Shows the holds and the waiters of locks, and ends a hold by force. [`List`] reads and merges the partitions.
 
-use tokio::sync::SemaphorePermit;
+use tokio::sync::Semaphore;
 
 use super::Client;
 use crate::client::{ClientError, List};
@@ -113,8 +113,8 @@ impl Client {
         List::of_cluster(self, range).await
     }
 
-    /// Counts a request of a list, until the result is dropped. `None` at the limit.
-    pub(in crate::client) fn list_permit(&self) -> Option<SemaphorePermit<'_>> {
-        self.core.list_permits.try_acquire().ok()
+    /// See [`crate::limits::LIST_REQUESTS_MAX`].
+    pub(in crate::client) fn list_permits(&self) -> &Semaphore {
+        &self.core.list_permits
     }
 }

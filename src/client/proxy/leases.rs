@@ -150,7 +150,8 @@ impl Proxy {
             let holder = holder.filter(|holder| holder.fencing_token == other.token);
             Ok(holder.map_or(0, |holder| holder.expires_in_ms))
         };
-        let times = try_send_each(&self.lease_permits, links.ready, time_left).await?;
+        // A read must not take the permits that keep-alives need.
+        let times = try_send_each(self.client.list_permits(), links.ready, time_left).await?;
         lease.expires_in_ms = times.into_iter().fold(lease.expires_in_ms, u64::min);
         Ok(Some(lease))
     }
