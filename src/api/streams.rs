@@ -15,6 +15,10 @@ use tonic::Status;
 use crate::clock::BoxFuture;
 use crate::env::Spawn;
 use crate::limits;
+use crate::server::ConnectionState;
+
+/// The approximate memory of a reply that waits in its stream. The replies of Kahuna and etcd are all small.
+const REPLY_COST_BYTES: usize = 1024;
 
 /// The task for the requests of one stream. Dropping this cancels them.
 ///
@@ -51,28 +55,34 @@ impl StreamTask {
 /// Replies in any order. An error ends the stream, and the end of the stream cancels its requests. But if a request
 /// cannot be read, or gets no permit, the earlier ones get their replies first.
 ///
-/// Each stream has one permit of its own. Further requests in progress need the `shared` permits of the connection.
+/// Each stream has one permit of its own. Further requests in progress need the permits of the connection.
 /// They do not wait for one: requests for a partition without a leader would delay all others.
 pub fn answer_each<R, T: Send + 'static, F: Future<Output = Result<T, Status>> + Send + 'static>(
     task: StreamTask,
-    shared: Arc<Semaphore>,
+    connection: ConnectionState,
     requests: impl Stream<Item = Result<R, Status>>,
     answer: impl Fn(R) -> F,
 ) -> impl Stream<Item = Result<T, Status>> {
-    let own = Arc::new(Semaphore::new(1));
+    let (own, shared) = (Arc::new(Semaphore::new(1)), connection.stream_permits());
     let admit = move |request: Result<R, Status>| {
         let take = |permits: &Arc<Semaphore>| Arc::clone(permits).try_acquire_owned().ok();
         Ok((request?, take(&own).or_else(|| take(&shared)).ok_or_else(too_many)?))
     };
     let start = move |(request, permit)| {
         let (work, (sender, reply)) = (answer(request), oneshot::channel());
-        task.run(async { drop(sender.send(work.await)) });
+        let mut unread = connection.new_reply_counter();
+        task.run(async {
+            let result = work.await;
+            unread.add(REPLY_COST_BYTES);
+            drop(sender.send((result, unread)));
+        });
         async {
             // A reply that the client has not read counts too.
             let _permit = permit;
-            reply
+            let (result, _unread) = reply
                 .await
-                .map_err(|_| Status::unknown("the node dropped the request"))?
+                .map_err(|_| Status::unknown("the node dropped the request"))?;
+            result
         }
     };
     let (broken, error) = mpsc::channel(1);
@@ -97,15 +107,18 @@ mod tests {
 
     use super::*;
     use crate::env::TokioSpawn;
-    use crate::server::ConnectionState;
 
     /// The replies of the only stream of a connection.
     fn answer_alone<R, T: Send + 'static, F: Future<Output = Result<T, Status>> + Send + 'static>(
         requests: impl Stream<Item = Result<R, Status>>,
         answer: impl Fn(R) -> F,
     ) -> impl Stream<Item = Result<T, Status>> {
-        let shared = ConnectionState::default().stream_permits();
-        answer_each(StreamTask::start(&TokioSpawn), shared, requests, answer)
+        answer_each(
+            StreamTask::start(&TokioSpawn),
+            ConnectionState::default(),
+            requests,
+            answer,
+        )
     }
 
     /// Two requests, each of which ends when the test sends its reply.
@@ -131,10 +144,12 @@ mod tests {
     /// Symptom: one connection with 1,000 streams of keep-alives took 1.5 GiB, and the leases of other clients ended.
     #[tokio::test]
     async fn a_stream_ends_at_the_limit_of_its_connection_but_may_always_have_one_request() {
-        let shared = Arc::new(Semaphore::new(5));
+        let connection = ConnectionState::default();
+        let shared = connection.stream_permits();
+        shared.forget_permits(limits::CONNECTION_STREAM_REQUESTS_MAX - 5);
         let open = |count| {
             let (task, requests) = (StreamTask::start(&TokioSpawn), stream::iter((0..count).map(Ok)));
-            let replies = answer_each(task, Arc::clone(&shared), requests, async |_| Ok(()));
+            let replies = answer_each(task, connection.clone(), requests, async |_| Ok(()));
             replies.map(|reply| reply.map_err(|error| error.code())).boxed()
         };
         let mut unread = open(6);
@@ -146,6 +161,15 @@ mod tests {
         );
         assert_eq!(unread.collect::<Vec<_>>().await, [Ok(()); 6]);
         assert_eq!(shared.available_permits(), 5);
+    }
+
+    /// Symptom: the unread batches of 30 connections took 453 MiB, and no connection was closed.
+    #[tokio::test]
+    async fn a_reply_counts_as_unread() {
+        let (connection, others) = ConnectionState::with_room_for_unread(REPLY_COST_BYTES);
+        let (task, requests) = (StreamTask::start(&TokioSpawn), stream::iter([Ok(())]));
+        answer_each(task, connection, requests, async |()| Ok(())).count().await;
+        assert!(others.is_closing());
     }
 
     /// Symptom: with several threads, an unlock overtook the lock request before it, and the lock stayed held.

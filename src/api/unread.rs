@@ -14,6 +14,8 @@ use crate::server::{ConnectionState, UnreadBytes};
 
 /// The approximate memory that the transport needs for a part, without its bytes.
 const PART_COST_BYTES: usize = 400;
+/// The first part also counts for its call. The smallest reply of gRPC keeps a buffer of this size alive.
+const FIRST_PART_COST_BYTES: usize = 8 * 1024;
 
 struct Part {
     bytes: Bytes,
@@ -30,14 +32,30 @@ impl AsRef<[u8]> for Part {
 /// Wraps each part of the body. Takes the permit out of the response, if it has one.
 pub fn count_until_sent(mut response: Response<Body>, connection: ConnectionState) -> Response<Body> {
     let permit = response.extensions_mut().remove::<Permit>();
-    let count = move |bytes: Bytes| {
+    let mut cost = FIRST_PART_COST_BYTES;
+    let mut count = move |bytes: Bytes| {
         let mut unread = connection.new_reply_counter();
-        unread.add(PART_COST_BYTES + bytes.len());
+        unread.add(cost + bytes.len());
+        cost = PART_COST_BYTES;
         Bytes::from_owner(Part {
             bytes,
             _unread: unread,
             _permit: permit.clone(),
         })
     };
-    response.map(|body| Body::new(body.map_frame(move |frame| frame.map_data(&count))))
+    response.map(|body| Body::new(body.map_frame(move |frame| frame.map_data(&mut count))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Symptom: 144,000 unread replies of 20 bytes took 1 GiB, and no connection was closed.
+    #[tokio::test]
+    async fn a_small_reply_counts_with_its_buffer() {
+        let (connection, others) = ConnectionState::with_room_for_unread(4096);
+        let mut response = count_until_sent(Response::new(Body::new("small".to_owned())), connection);
+        let _part = response.body_mut().frame().await;
+        assert!(others.is_closing());
+    }
 }

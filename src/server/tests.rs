@@ -90,3 +90,15 @@ async fn a_connection_of_http_1_ends_if_its_client_does_not_read() {
         () = SystemClock.sleep(Duration::from_secs(120)) => panic!("the connection is still open"),
     }
 }
+
+impl ConnectionState {
+    /// A connection that is closed after this many more unread bytes, and the counter of its earlier ones.
+    pub(crate) fn with_room_for_unread(bytes: usize) -> (Self, UnreadBytes) {
+        let port = std::sync::Arc::<unread::UnreadOfPort>::default();
+        let connection = Self::new(Some(port.add_connection(([127, 0, 0, 1], 1).into())));
+        let mut earlier = connection.new_reply_counter();
+        earlier.add(limits::UNREAD_BYTES_MAX + limits::UNREAD_STEP_BYTES - bytes);
+        assert!(!earlier.is_closing());
+        (connection, earlier)
+    }
+}

@@ -9,7 +9,7 @@
 //! one greedy client would close the connections of all slow ones.
 //!
 //! `api/unread.rs` counts the bodies of all responses. A protocol with a long queue of replies must also count that
-//! queue, as `api/grpc/pipeline.rs` does. The port for peers has only the limits of each stream.
+//! queue, as `api/grpc/pipeline.rs` and `api/streams.rs` do. The port for peers has only the limits of each stream.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

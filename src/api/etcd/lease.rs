@@ -108,8 +108,8 @@ impl pb::lease_server::Lease for EtcdApi {
         let etcd = Etcd::of(&requests);
         let entrance = etcd.entrance.clone();
         let renew = move |request: pb::LeaseKeepAliveRequest| etcd.clone().renew(request.id);
-        let permits = entrance.connection.stream_permits();
-        let renewals = answer_each(entrance.stream_task(), permits, requests.into_inner(), renew);
+        let connection = entrance.connection.clone();
+        let renewals = answer_each(entrance.stream_task(), connection, requests.into_inner(), renew);
         Ok(Response::new(entrance.replies(renewals)))
     }
 

@@ -149,8 +149,8 @@ impl Locker for LockerApi {
         let (entrance, mut sender) = (Entrance::of(&requests), Entrance::of(&requests));
         sender.leader_waiters = Some(Semaphore::new(limits::BATCH_LEADER_WAITERS_MAX).into());
         let answer = move |request| Self.answer(sender.clone(), request);
-        let permits = entrance.connection.stream_permits();
-        let answers = answer_each(entrance.stream_task(), permits, requests.into_inner(), answer);
+        let connection = entrance.connection.clone();
+        let answers = answer_each(entrance.stream_task(), connection, requests.into_inner(), answer);
         Ok(Response::new(entrance.replies(answers)))
     }
 }
