@@ -94,7 +94,7 @@ impl UnreadOfPort {
                 &SystemClock,
                 format_args!(
                     "closing the connection of {client}: it has {kib} KiB of unread replies, and the limit for all clients is {mib} MiB. \
-                     Check whether this client hangs"
+                     Check whether this client hangs, or sends requests faster than it reads"
                 ),
             );
         }

@@ -173,3 +173,10 @@ def test_unread_replies_block_only_similar_calls_of_their_connection(node, call,
         assert unread.succeeds(other_kind) and node.get(same_kind).ok
         unread.send(Unread.RESET, 0, 1, bytes(4))
         assert unread.succeeds(*call)
+
+
+def test_an_error_repeats_only_the_start_of_a_path(node):
+    """Symptom: unread errors for long paths took 1.4 GiB."""
+    with node.channel() as channel, pytest.raises(grpc.RpcError) as error:
+        channel.unary_unary("/a/" + "x" * 4000)(b"", timeout=TIMEOUT)
+    assert error.value.details() == "kapu does not serve /a/" + "x" * 253
