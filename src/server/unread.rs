@@ -24,6 +24,9 @@ use crate::clock::{Clock as _, SystemClock};
 use crate::limits::{UNREAD_BYTES_MAX, UNREAD_STEP_BYTES};
 use crate::warning::RareWarning;
 
+/// Older replies count with this age. Otherwise small old ones would outweigh those of a greedy client.
+const AGE_MAX: Duration = Duration::from_secs(10);
+
 /// The unread replies of all connections of a port.
 #[derive(Default)]
 pub(super) struct UnreadOfPort {
@@ -130,7 +133,7 @@ impl Table {
     }
 
     fn remove_worst(&mut self, now: Duration) -> Row {
-        let weight = |row: &&Row| row.bytes as u128 * now.saturating_sub(row.since).as_nanos();
+        let weight = |row: &&Row| row.bytes as u128 * now.saturating_sub(row.since).min(AGE_MAX).as_nanos();
         let worst = self.rows.values().max_by_key(weight).map(|row| row.connection.number);
         worst
             .and_then(|number| self.remove(number))
@@ -230,13 +233,17 @@ mod tests {
 
     #[test]
     fn a_greedy_client_loses_only_its_own_connection() {
-        assert_eq!(closed_after(&[(0, 0, 1), (9, 1, 50), (10, 1, 100), (11, 1, 150)]), [1]);
+        assert_eq!(
+            closed_after(&[(0, 0, 1), (900, 1, 50), (901, 1, 100), (902, 1, 150)]),
+            [1]
+        );
     }
 
     #[test]
     fn a_client_that_keeps_reading_does_not_grow_old() {
-        let mut updates = Vec::from_iter((0..3600).flat_map(|second| [(second, 0, 3), (second, 0, 2)]));
-        updates.extend([(3600, 1, 50), (3610, 1, 100)]);
+        let mut updates = vec![(0, 1, 30)];
+        updates.extend((0..60).flat_map(|second| [(second, 0, 30), (second, 0, 60)]));
+        updates.push((60, 2, 15));
         assert_eq!(closed_after(&updates), [1]);
     }
 
