@@ -185,7 +185,6 @@ fn reflection() -> Router {
 
 async fn unknown_path(request: http::request::Parts) -> Response {
     let path = request.uri.path();
-    let path = &path[..path.floor_char_boundary(limits::SHOWN_PATH_BYTES_MAX)];
     if !grpc::is_call(&request.headers) {
         return rest::wrong_path(path).into_response();
     }

@@ -3,13 +3,18 @@
 //! The transport takes the parts of a body also if the client reads nothing. It drops a part when its last byte is
 //! sent, or when the call is cancelled. So each part owns its [`UnreadBytes`], and the permit of a
 //! [large reply](super::large_replies). Dropping the part releases both.
+//!
+//! Headers are not counted, so the text of a gRPC error has a maximum length.
 
 use bytes::Bytes;
-use http::Response;
+use http::{HeaderMap, HeaderValue, Response};
 use http_body_util::BodyExt as _;
+use hyper::body::Frame;
+use tonic::Status;
 use tonic::body::Body;
 
 use super::large_replies::Permit;
+use crate::limits::GRPC_MESSAGE_BYTES_MAX;
 use crate::server::{ConnectionState, UnreadBytes};
 
 /// The approximate memory that the transport needs for a part, without its bytes.
@@ -43,12 +48,45 @@ pub fn count_until_sent(mut response: Response<Body>, connection: ConnectionStat
             _permit: permit.clone(),
         })
     };
-    response.map(|body| Body::new(body.map_frame(move |frame| frame.map_data(&mut count))))
+    let of_frame = move |mut frame: Frame<Bytes>| {
+        if let Some(trailers) = frame.trailers_mut() {
+            shorten_error(trailers);
+        }
+        frame.map_data(&mut count)
+    };
+    shorten_error(response.headers_mut());
+    response.map(|body| Body::new(body.map_frame(of_frame)))
+}
+
+/// An error may repeat a long value of the request. Its text is UTF-8 with `%XX` escapes, and must stay valid.
+fn shorten_error(headers: &mut HeaderMap) {
+    if let Some(text) = headers.get_mut(Status::GRPC_MESSAGE)
+        && text.len() > GRPC_MESSAGE_BYTES_MAX
+    {
+        let bytes = text.as_bytes();
+        let is_in_escape = |at: usize| bytes[at - 2..at].contains(&b'%');
+        let is_in_character = |at: usize| matches!(bytes[at..], [b'%', b'8' | b'9' | b'A' | b'B', ..]);
+        let end = (2..=GRPC_MESSAGE_BYTES_MAX).rfind(|at| !is_in_escape(*at) && !is_in_character(*at));
+        *text = HeaderValue::from_bytes(&bytes[..end.unwrap_or(0)]).expect("the start of a header is valid");
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_error_is_cut_between_characters() {
+        for shift in 0..9 {
+            let text = "x".repeat(shift) + &"€".repeat(GRPC_MESSAGE_BYTES_MAX);
+            let response = count_until_sent(Status::not_found(&text).into_http(), ConnectionState::default());
+            let status = Status::from_header_map(response.headers()).unwrap();
+            assert_eq!(
+                status.message(),
+                &text[..shift + (GRPC_MESSAGE_BYTES_MAX - shift) / 9 * 3]
+            );
+        }
+    }
 
     /// Symptom: 144,000 unread replies of 20 bytes took 1 GiB, and no connection was closed.
     #[tokio::test]

@@ -69,8 +69,8 @@ pub const CONNECTION_LARGE_REPLIES_MAX: usize = 32;
 pub const UNREAD_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The unread replies of a connection count in whole steps of this size. A connection with less is never closed.
 pub const UNREAD_STEP_BYTES: usize = 16 * 1024;
-/// An error repeats only this much of an unknown path. gRPC sends errors in headers, which do not count as unread.
-pub const SHOWN_PATH_BYTES_MAX: usize = 256;
+/// The text of a gRPC error is cut after this many encoded bytes. It is sent in a header, and does not count as unread.
+pub const GRPC_MESSAGE_BYTES_MAX: usize = 4 * 1024;
 /// The maximum number of held locks in one update of the web page.
 pub const WEB_ROWS_MAX: usize = 50;
 /// The maximum number of locks with waiters in one update of the web page. Each takes one query.

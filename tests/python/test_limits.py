@@ -175,8 +175,18 @@ def test_unread_replies_block_only_similar_calls_of_their_connection(node, call,
         assert unread.succeeds(*call)
 
 
-def test_an_error_repeats_only_the_start_of_a_path(node):
+@pytest.mark.parametrize(
+    ("path", "message"),
+    [
+        ("/a/" + "x" * 6000, b""),
+        ("/etcdserverpb.Lease/" + "x" * 6000, b""),
+        # Field 4 is the name of a symbol. This error comes in the trailers.
+        ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", b"\x22\xf0\x2e" + b"x" * 6000),
+    ],
+    ids=["service", "method", "symbol"],
+)
+def test_an_error_repeats_only_the_start_of_a_long_name(node, path, message):
     """Symptom: unread errors for long paths took 1.4 GiB."""
     with node.channel() as channel, pytest.raises(grpc.RpcError) as error:
-        channel.unary_unary("/a/" + "x" * 4000)(b"", timeout=TIMEOUT)
-    assert error.value.details() == "kapu does not serve /a/" + "x" * 253
+        channel.unary_unary(path)(message, timeout=TIMEOUT)
+    assert 3000 < error.value.details().count("x") <= 4096
