@@ -2,7 +2,7 @@
 //!
 //! With HTTP/2, a client can make thousands of calls, read no reply, and still answer pings. The transport then keeps
 //! all replies in memory. So such a call takes a permit before it builds its reply, and puts the permit into the
-//! extensions of its response. [`super::unread`] then ties the permit to the bytes of the body.
+//! extensions of its response. [`super::response`] then ties the permit to the bytes of the body.
 //!
 //! This limit only delays the calls of one connection. `server/unread.rs` limits the sum, and closes connections.
 

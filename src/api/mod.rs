@@ -28,13 +28,13 @@ mod owner;
 mod page;
 mod port;
 mod principal;
+mod response;
 mod rest;
 mod services;
 mod streams;
 mod telemetry;
 #[cfg(test)]
 mod tests;
-mod unread;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -20,8 +20,7 @@ use tonic::service::Routes;
 
 use super::forced::Pipelines;
 use super::principal::Principal;
-use super::unread::count_until_sent;
-use super::{Backend, Entrance, Options, grpc, health, host, rest};
+use super::{Backend, Entrance, Options, grpc, health, host, response, rest};
 use crate::clock::{BoxFuture, SystemClock};
 use crate::limits;
 use crate::network::ForwardedRequests;
@@ -168,7 +167,7 @@ pub struct Guarded {
     routes: Routes,
 }
 
-/// The call of a known sender. `TryJoin` only carries the connection to [`count_until_sent`]. The type of a capturing
+/// The call of a known sender. `TryJoin` only carries the connection to [`response::finish`]. The type of a capturing
 /// closure has no name, so the future would need a `Box`.
 type Routed = MapOk<
     TryJoin<<Routes as Service<Request<Body>>>::Future, Ready<Result<ConnectionState, Infallible>>>,
@@ -195,7 +194,7 @@ impl Service<Request<Body>> for Guarded {
                     .get("traceparent")
                     .and_then(|value| Trace::parse(value.to_str().ok()?));
                 let routed: Routed = try_join(self.routes.call(request), ok(connection))
-                    .map_ok(|(response, connection)| count_until_sent(response, connection));
+                    .map_ok(|(response, connection)| response::finish(response, connection));
                 Either::Left(trace::poll_in(trace, routed))
             }
             Err(denied) => Either::Right(ok(self.port.refuse(&request, denied))),

@@ -17,9 +17,6 @@ use crate::env::Spawn;
 use crate::limits;
 use crate::server::ConnectionState;
 
-/// The approximate memory of a reply that waits in its stream. The replies of Kahuna and etcd are all small.
-const REPLY_COST_BYTES: usize = 1024;
-
 /// The task for the requests of one stream. Dropping this cancels them.
 ///
 /// They start in the order in which they arrive, so an unlock can overtake its lock request only while the forwarder
@@ -73,7 +70,7 @@ pub fn answer_each<R, T: Send + 'static, F: Future<Output = Result<T, Status>> +
         let mut unread = connection.new_reply_counter();
         task.run(async {
             let result = work.await;
-            unread.add(REPLY_COST_BYTES);
+            unread.add(limits::STREAM_REPLY_COST_BYTES);
             drop(sender.send((result, unread)));
         });
         async {
@@ -166,7 +163,7 @@ mod tests {
     /// Symptom: the unread batches of 30 connections took 453 MiB, and no connection was closed.
     #[tokio::test]
     async fn a_reply_counts_as_unread() {
-        let (connection, others) = ConnectionState::with_room_for_unread(REPLY_COST_BYTES);
+        let (connection, others) = ConnectionState::with_room_for_unread(limits::STREAM_REPLY_COST_BYTES);
         let (task, requests) = (StreamTask::start(&TokioSpawn), stream::iter([Ok(())]));
         answer_each(task, connection, requests, async |()| Ok(())).count().await;
         assert!(others.is_closing());

@@ -69,6 +69,14 @@ pub const CONNECTION_LARGE_REPLIES_MAX: usize = 32;
 pub const UNREAD_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The unread replies of a connection count in whole steps of this size. A connection with less is never closed.
 pub const UNREAD_STEP_BYTES: usize = 16 * 1024;
+/// Older unread replies count with this age. Otherwise small old ones would outweigh those of a greedy client.
+pub const UNREAD_AGE_MAX: Duration = Duration::from_secs(10);
+/// The approximate memory that the transport needs for one part of a response body, without its bytes.
+pub const PART_COST_BYTES: usize = 400;
+/// The first part also counts for its call. The smallest reply of gRPC keeps a buffer of this size alive.
+pub const FIRST_PART_COST_BYTES: usize = 8 * 1024;
+/// The approximate memory of a reply that waits in a stream of Kahuna or etcd. These replies are all small.
+pub const STREAM_REPLY_COST_BYTES: usize = 1024;
 /// The text of a gRPC error is cut after this many encoded bytes. It is sent in a header, and does not count as unread.
 pub const GRPC_MESSAGE_BYTES_MAX: usize = 4 * 1024;
 /// The maximum number of held locks in one update of the web page.

@@ -8,7 +8,7 @@
 //! hung clients could fill the port, and each burst of a healthy client would then close its connection. By age alone,
 //! one greedy client would close the connections of all slow ones.
 //!
-//! `api/unread.rs` counts the bodies of all responses. A protocol with a long queue of replies must also count that
+//! `api/response.rs` counts the bodies of all responses. A protocol with a long queue of replies must also count that
 //! queue, as `api/grpc/pipeline.rs` and `api/streams.rs` do. The port for peers has only the limits of each stream.
 
 use std::collections::BTreeMap;
@@ -21,11 +21,8 @@ use std::time::Duration;
 use futures_util::task::AtomicWaker;
 
 use crate::clock::{Clock as _, SystemClock};
-use crate::limits::{UNREAD_BYTES_MAX, UNREAD_STEP_BYTES};
+use crate::limits::{UNREAD_AGE_MAX, UNREAD_BYTES_MAX, UNREAD_STEP_BYTES};
 use crate::warning::RareWarning;
-
-/// Older replies count with this age. Otherwise small old ones would outweigh those of a greedy client.
-const AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The unread replies of all connections of a port.
 #[derive(Default)]
@@ -133,7 +130,7 @@ impl Table {
     }
 
     fn remove_worst(&mut self, now: Duration) -> Row {
-        let weight = |row: &&Row| row.bytes as u128 * now.saturating_sub(row.since).min(AGE_MAX).as_nanos();
+        let weight = |row: &&Row| row.bytes as u128 * now.saturating_sub(row.since).min(UNREAD_AGE_MAX).as_nanos();
         let worst = self.rows.values().max_by_key(weight).map(|row| row.connection.number);
         worst
             .and_then(|number| self.remove(number))

@@ -61,7 +61,7 @@ type ReplyQueue = mpsc::UnboundedSender<QueuedReply>;
 struct QueuedReply {
     reply: pb::PipelineReply,
     kind: Kind,
-    /// Counts the reply until it leaves the queue. `api/unread.rs` then counts its encoded bytes.
+    /// Counts the reply until it leaves the queue. `api/response.rs` then counts its encoded bytes.
     _unread: UnreadBytes,
 }
 

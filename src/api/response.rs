@@ -1,4 +1,4 @@
-//! Counts the body of each response until the transport has sent it.
+//! The last step of each response: it counts the body until the transport has sent it, and cuts long errors.
 //!
 //! The transport takes the parts of a body also if the client reads nothing. It drops a part when its last byte is
 //! sent, or when the call is cancelled. So each part owns its [`UnreadBytes`], and the permit of a
@@ -14,13 +14,8 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::large_replies::Permit;
-use crate::limits::GRPC_MESSAGE_BYTES_MAX;
+use crate::limits::{FIRST_PART_COST_BYTES, GRPC_MESSAGE_BYTES_MAX, PART_COST_BYTES};
 use crate::server::{ConnectionState, UnreadBytes};
-
-/// The approximate memory that the transport needs for a part, without its bytes.
-const PART_COST_BYTES: usize = 400;
-/// The first part also counts for its call. The smallest reply of gRPC keeps a buffer of this size alive.
-const FIRST_PART_COST_BYTES: usize = 8 * 1024;
 
 struct Part {
     bytes: Bytes,
@@ -35,7 +30,7 @@ impl AsRef<[u8]> for Part {
 }
 
 /// Wraps each part of the body. Takes the permit out of the response, if it has one.
-pub fn count_until_sent(mut response: Response<Body>, connection: ConnectionState) -> Response<Body> {
+pub fn finish(mut response: Response<Body>, connection: ConnectionState) -> Response<Body> {
     let permit = response.extensions_mut().remove::<Permit>();
     let mut cost = FIRST_PART_COST_BYTES;
     let mut count = move |bytes: Bytes| {
@@ -79,7 +74,7 @@ mod tests {
     fn a_long_error_is_cut_between_characters() {
         for shift in 0..9 {
             let text = "x".repeat(shift) + &"€".repeat(GRPC_MESSAGE_BYTES_MAX);
-            let response = count_until_sent(Status::not_found(&text).into_http(), ConnectionState::default());
+            let response = finish(Status::not_found(&text).into_http(), ConnectionState::default());
             let status = Status::from_header_map(response.headers()).unwrap();
             assert_eq!(
                 status.message(),
@@ -92,7 +87,7 @@ mod tests {
     #[tokio::test]
     async fn a_small_reply_counts_with_its_buffer() {
         let (connection, others) = ConnectionState::with_room_for_unread(4096);
-        let mut response = count_until_sent(Response::new(Body::new("small".to_owned())), connection);
+        let mut response = finish(Response::new(Body::new("small".to_owned())), connection);
         let _part = response.body_mut().frame().await;
         assert!(others.is_closing());
     }
