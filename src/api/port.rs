@@ -25,10 +25,21 @@ use crate::clock::{BoxFuture, SystemClock};
 use crate::limits;
 use crate::network::ForwardedRequests;
 use crate::security::{Authenticated, Denied, Security};
-use crate::server::ConnectionState;
+use crate::server::{ConnectionState, OpenStream};
 use crate::trace::{self, Trace, Traced};
 use crate::types::NodeId;
 use crate::warning::RareWarning;
+
+/// The gRPC calls that count towards [`limits::NODE_STREAMS_MAX`]. A test compares them with the descriptors.
+const STREAM_PATHS: [&str; 7] = [
+    "/kapu.v1.LockService/Pipeline",
+    "/Locker/BatchClientLockRequests",
+    "/etcdserverpb.Lease/LeaseKeepAlive",
+    "/v3electionpb.Election/Observe",
+    "/grpc.health.v1.Health/Watch",
+    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+];
 
 /// The port for clients, or the part of the port for peers that serves forwarded requests.
 pub struct Port {
@@ -167,12 +178,13 @@ pub struct Guarded {
     routes: Routes,
 }
 
-/// The call of a known sender. `TryJoin` only carries the connection to [`response::finish`]. The type of a capturing
+/// The call of a known sender. `TryJoin` only carries arguments to [`response::finish`]. The type of a capturing
 /// closure has no name, so the future would need a `Box`.
 type Routed = MapOk<
-    TryJoin<<Routes as Service<Request<Body>>>::Future, Ready<Result<ConnectionState, Infallible>>>,
-    fn((Response<Body>, ConnectionState)) -> Response<Body>,
+    TryJoin<<Routes as Service<Request<Body>>>::Future, Ready<Result<Carried, Infallible>>>,
+    fn((Response<Body>, Carried)) -> Response<Body>,
 >;
+type Carried = (ConnectionState, Option<OpenStream>);
 
 impl Service<Request<Body>> for Guarded {
     type Response = Response<Body>;
@@ -184,21 +196,28 @@ impl Service<Request<Body>> for Guarded {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        match self.port.authenticate(&request) {
-            Ok(principal) => {
-                let connection = ConnectionState::of(request.extensions());
-                let entrance = Entrance::new(Arc::clone(&self.port), principal, connection.clone());
-                request.extensions_mut().insert(entrance);
-                let trace = request
-                    .headers()
-                    .get("traceparent")
-                    .and_then(|value| Trace::parse(value.to_str().ok()?));
-                let routed: Routed = try_join(self.routes.call(request), ok(connection))
-                    .map_ok(|(response, connection)| response::finish(response, connection));
-                Either::Left(trace::poll_in(trace, routed))
-            }
-            Err(denied) => Either::Right(ok(self.port.refuse(&request, denied))),
-        }
+        let principal = match self.port.authenticate(&request) {
+            Ok(principal) => principal,
+            Err(denied) => return Either::Right(ok(self.port.refuse(&request, denied))),
+        };
+        let connection = ConnectionState::of(request.extensions());
+        let stream = match STREAM_PATHS
+            .contains(&request.uri().path())
+            .then(|| connection.open_stream())
+        {
+            None => None,
+            Some(Ok(stream)) => stream,
+            Some(Err(full)) => return Either::Right(ok(grpc::status_of_full(&full.to_string()).into_http())),
+        };
+        let entrance = Entrance::new(Arc::clone(&self.port), principal, connection.clone());
+        request.extensions_mut().insert(entrance);
+        let trace = request
+            .headers()
+            .get("traceparent")
+            .and_then(|value| Trace::parse(value.to_str().ok()?));
+        let routed: Routed = try_join(self.routes.call(request), ok((connection, stream)))
+            .map_ok(|(response, (connection, stream))| response::finish(response, connection, stream));
+        Either::Left(trace::poll_in(trace, routed))
     }
 }
 

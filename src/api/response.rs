@@ -15,7 +15,7 @@ use tonic::body::Body;
 
 use super::large_replies::Permit;
 use crate::limits::{FIRST_PART_COST_BYTES, GRPC_MESSAGE_BYTES_MAX, PART_COST_BYTES};
-use crate::server::{ConnectionState, UnreadBytes};
+use crate::server::{ConnectionState, OpenStream, UnreadBytes};
 
 struct Part {
     bytes: Bytes,
@@ -29,8 +29,9 @@ impl AsRef<[u8]> for Part {
     }
 }
 
-/// Wraps each part of the body. Takes the permit out of the response, if it has one.
-pub fn finish(mut response: Response<Body>, connection: ConnectionState) -> Response<Body> {
+/// Wraps each part of the body. Takes the permit out of the response, if it has one. `stream` counts until the
+/// transport drops the body.
+pub fn finish(mut response: Response<Body>, connection: ConnectionState, stream: Option<OpenStream>) -> Response<Body> {
     let permit = response.extensions_mut().remove::<Permit>();
     let mut cost = FIRST_PART_COST_BYTES;
     let mut count = move |bytes: Bytes| {
@@ -44,6 +45,7 @@ pub fn finish(mut response: Response<Body>, connection: ConnectionState) -> Resp
         })
     };
     let of_frame = move |mut frame: Frame<Bytes>| {
+        let _owned_by_body = &stream;
         if let Some(trailers) = frame.trailers_mut() {
             shorten_error(trailers);
         }
@@ -74,7 +76,7 @@ mod tests {
     fn a_long_error_is_cut_between_characters() {
         for shift in 0..9 {
             let text = "x".repeat(shift) + &"€".repeat(GRPC_MESSAGE_BYTES_MAX);
-            let response = finish(Status::not_found(&text).into_http(), ConnectionState::default());
+            let response = finish(Status::not_found(&text).into_http(), ConnectionState::default(), None);
             let status = Status::from_header_map(response.headers()).unwrap();
             assert_eq!(
                 status.message(),
@@ -87,7 +89,7 @@ mod tests {
     #[tokio::test]
     async fn a_small_reply_counts_with_its_buffer() {
         let (connection, others) = ConnectionState::with_room_for_unread(4096);
-        let mut response = finish(Response::new(Body::new("small".to_owned())), connection);
+        let mut response = finish(Response::new(Body::new("small".to_owned())), connection, None);
         let _part = response.body_mut().frame().await;
         assert!(others.is_closing());
     }

@@ -6,6 +6,11 @@ use super::REQUEST_BYTES_MAX;
 
 /// The maximum number of open streams and unary calls of one client connection. Above it they wait at the client.
 pub const CONNECTION_STREAMS_MAX: u32 = 4 * 1024;
+/// The maximum number of open gRPC streams of all clients of a node. A connection gets a new stream only while it has
+/// fewer streams than the node has left. Unary calls do not count.
+pub const NODE_STREAMS_MAX: usize = 64 * 1024;
+/// Each connection may have this many gRPC streams, even if the node then exceeds [`NODE_STREAMS_MAX`].
+pub const CONNECTION_STREAMS_RESERVED: usize = 8;
 /// The maximum number of etcd's calls that wait on one connection: `Lock`, `Campaign` and `Observe`. Above it they are
 /// refused, so that the calls which renew and free the locks still get a stream.
 pub const CONNECTION_WAITERS_MAX: usize = CONNECTION_STREAMS_MAX as usize / 4 * 3;

@@ -4,6 +4,7 @@ mod accept;
 mod authority;
 mod connection;
 mod handshake;
+mod open_streams;
 mod slots;
 mod state;
 #[cfg(test)]
@@ -25,7 +26,8 @@ use crate::env::NetworkError;
 use crate::limits;
 use crate::security::channel::describe;
 pub use accept::{Bounds, descriptors_max};
-pub use state::ConnectionState;
+pub use open_streams::OpenStream;
+pub use state::{ConnectionState, PortUsage};
 pub use unread::UnreadBytes;
 
 /// How long open connections may take to close when the listener stops.

@@ -1,6 +1,7 @@
 //! What all calls of one connection share, and whether its other side is known.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
@@ -8,7 +9,8 @@ use std::task::{Context, Poll};
 use http::header::{AUTHORIZATION, HeaderMap};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::unread::{UnreadBytes, UnreadOfConnection};
+use super::open_streams::{OpenStream, StreamsOfConnection, StreamsOfPort, TooManyStreams};
+use super::unread::{UnreadBytes, UnreadOfConnection, UnreadOfPort};
 use crate::limits;
 use crate::security::{Authenticated, Certificate, Evidence, Identity};
 
@@ -20,6 +22,8 @@ pub struct ConnectionState(Arc<Shared>);
 struct Shared {
     /// `None` for a peer: its connection carries the requests of many clients.
     unread: Option<Arc<UnreadOfConnection>>,
+    /// `None` for a peer.
+    streams: Option<Arc<StreamsOfConnection>>,
     is_introduced: AtomicBool,
     /// The last authentication of each identity. A proxy may use one connection for several.
     clients: Mutex<BTreeMap<Identity, Arc<Authenticated>>>,
@@ -34,19 +38,39 @@ struct Shared {
     local_reply_permits: OnceLock<Arc<Semaphore>>,
 }
 
+/// The limits that all connections of the port for clients share.
+#[derive(Default)]
+pub(super) struct ClientPort {
+    pub unread: Arc<UnreadOfPort>,
+    pub streams: Arc<StreamsOfPort>,
+}
+
+/// How much of these limits is in use, for the metrics.
+#[derive(Default)]
+pub struct PortUsage {
+    pub open_streams: usize,
+    pub refused_streams: u64,
+    pub unread_bytes: usize,
+    /// The connections that were closed for their unread replies.
+    pub unread_disconnects: u64,
+}
+
 /// Creates the semaphore at its first use. Most connections need none.
 fn permits(cell: &OnceLock<Arc<Semaphore>>, count: usize) -> Arc<Semaphore> {
     Arc::clone(cell.get_or_init(|| Semaphore::new(count).into()))
 }
 
-impl ConnectionState {
-    pub(super) fn new(unread: Option<Arc<UnreadOfConnection>>) -> Self {
-        Self(Arc::new(Shared {
-            unread,
+impl ClientPort {
+    pub fn add_connection(&self, client: SocketAddr) -> ConnectionState {
+        ConnectionState(Arc::new(Shared {
+            unread: Some(self.unread.add_connection(client)),
+            streams: Some(self.streams.add_connection(client)),
             ..Shared::default()
         }))
     }
+}
 
+impl ConnectionState {
     /// The state of the connection on which a request has arrived.
     pub fn of(extensions: &http::Extensions) -> Self {
         extensions.get().cloned().unwrap_or_default()
@@ -119,6 +143,28 @@ impl ConnectionState {
     /// A counter for one reply, which begins at zero. See [`limits::UNREAD_BYTES_MAX`].
     pub fn new_reply_counter(&self) -> UnreadBytes {
         UnreadBytes::new(self.0.unread.clone())
+    }
+
+    /// Counts a gRPC stream towards [`limits::NODE_STREAMS_MAX`]. `None` for a peer, whose streams do not count.
+    pub fn open_stream(&self) -> Result<Option<OpenStream>, TooManyStreams> {
+        self.0
+            .streams
+            .as_ref()
+            .map(StreamsOfConnection::open_stream)
+            .transpose()
+    }
+
+    /// The usage of all connections at the port of this one.
+    pub fn port_usage(&self) -> PortUsage {
+        let (Some(streams), Some(unread)) = (&self.0.streams, &self.0.unread) else {
+            return PortUsage::default();
+        };
+        PortUsage {
+            open_streams: streams.port.open.load(Relaxed),
+            refused_streams: streams.port.refused.load(Relaxed),
+            unread_bytes: unread.port.bytes(),
+            unread_disconnects: unread.port.disconnects.load(Relaxed),
+        }
     }
 
     /// As [`UnreadOfConnection::poll_must_close`].

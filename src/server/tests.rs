@@ -1,5 +1,7 @@
 //! Tests of the accept loop over loopback sockets.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -91,11 +93,30 @@ async fn a_connection_of_http_1_ends_if_its_client_does_not_read() {
     }
 }
 
+#[test]
+fn the_usage_of_a_port_shows_unread_replies_and_the_connections_closed_for_them() {
+    let (connection, mut reply) = ConnectionState::with_room_for_unread(1);
+    let before = connection.port_usage();
+    assert_eq!(
+        (before.unread_bytes, before.unread_disconnects),
+        (limits::UNREAD_BYTES_MAX, 0)
+    );
+    reply.add(1);
+    let after = connection.port_usage();
+    assert_eq!((after.unread_bytes, after.unread_disconnects), (0, 1));
+}
+
 impl ConnectionState {
+    /// A new connection at a port whose other clients have all streams.
+    pub(crate) fn at_port_full_of_streams() -> Self {
+        let port = state::ClientPort::default();
+        port.streams.open.store(limits::NODE_STREAMS_MAX, Relaxed);
+        port.add_connection(([127, 0, 0, 1], 1).into())
+    }
+
     /// A connection that is closed after this many more unread bytes, and the counter of its earlier ones.
     pub(crate) fn with_room_for_unread(bytes: usize) -> (Self, UnreadBytes) {
-        let port = std::sync::Arc::<unread::UnreadOfPort>::default();
-        let connection = Self::new(Some(port.add_connection(([127, 0, 0, 1], 1).into())));
+        let connection = state::ClientPort::default().add_connection(([127, 0, 0, 1], 1).into());
         let mut earlier = connection.new_reply_counter();
         earlier.add(limits::UNREAD_BYTES_MAX + limits::UNREAD_STEP_BYTES - bytes);
         assert!(!earlier.is_closing());

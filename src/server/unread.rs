@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -29,12 +29,14 @@ use crate::warning::RareWarning;
 pub(super) struct UnreadOfPort {
     table: Mutex<Table>,
     next_number: AtomicUsize,
+    /// The number of connections that this limit has closed.
+    pub disconnects: AtomicU64,
     warning: RareWarning,
 }
 
 /// The unread replies of one connection.
 pub(super) struct UnreadOfConnection {
-    port: Arc<UnreadOfPort>,
+    pub port: Arc<UnreadOfPort>,
     number: usize,
     client: SocketAddr,
     bytes: AtomicUsize,
@@ -81,6 +83,10 @@ impl UnreadOfPort {
         })
     }
 
+    pub fn bytes(&self) -> usize {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner).bytes
+    }
+
     /// Reads the counter of a connection, and closes connections until the port is within its limit.
     fn update(&self, connection: &Arc<UnreadOfConnection>, now: Duration) {
         let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
@@ -89,6 +95,7 @@ impl UnreadOfPort {
             let Row { connection, bytes, .. } = table.remove_worst(now);
             connection.must_close.store(true, Relaxed);
             connection.task.wake();
+            self.disconnects.fetch_add(1, Relaxed);
             let (client, kib, mib) = (connection.client, bytes >> 10, UNREAD_BYTES_MAX >> 20);
             self.warning.warn(
                 &SystemClock,

@@ -42,6 +42,8 @@ CASES = {
     "DiskAlmostFull": (2, {"kapu_disk_free_bytes": (2 * GIB, GIB // 2)}),
     "LockMemoryAlmostFull": (6, {"kapu_state_bytes": (70, 90), "kapu_state_max_bytes": (100, 100)}),
     "ManyConnections": (6, {"process_open_fds": (50000, 60000), "process_max_fds": (10**6, 10**6), "kapu_ready": (1, 1)}),
+    "ManyStreams": (6, {"kapu_open_streams": (40, 60), "kapu_max_streams": (100, 100)}),
+    "UnreadReplies": (3, {"kapu_unread_disconnects_total": (9, "0+1")}),
     "CertificateEndsSoon": (
         6,
         {"kapu_certificate_expiry_timestamp_seconds": (4 * DAY, 2 * DAY), 'kapu_node_warning topic="certificate_ends"': (1, 1)},

@@ -7,6 +7,7 @@ import subprocess
 
 import pytest
 import requests
+from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from nodes import LONG_MS, TIMEOUT, Cluster, free_address, kapu, poll
 from secure import SecureCluster
@@ -64,6 +65,16 @@ def test_each_event_counts_once_in_the_cluster(own, name, threads):
     for series in "commit_duration_seconds_sum", "log_write_duration_seconds_sum", "leader_changes_total":
         assert total(own, f"kapu_{series}") > 0
     assert name not in own.nodes[1].get("/metrics").text
+
+
+def test_a_stream_counts_until_it_is_cancelled_or_its_connection_ends(own):
+    node = own.nodes[0]
+    with own.with_certificate("watcher").channel(node.address) as channel:
+        streams = [health_pb2_grpc.HealthStub(channel).Watch(health_pb2.HealthCheckRequest()) for _ in range(3)]
+        poll(lambda: scrape(node)["kapu_open_streams"] == 3)
+        streams[0].cancel()
+        poll(lambda: scrape(node)["kapu_open_streams"] == 2)
+    poll(lambda: scrape(node)["kapu_open_streams"] == 0)
 
 
 def test_the_dashboard_and_the_alerts_use_what_a_node_exports(own):

@@ -14,16 +14,19 @@ use axum::{Extension, Router, middleware};
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use prometheus_client::encoding::text::encode;
+use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
 use super::Entrance;
 use super::large_replies::LargeReply;
+use crate::limits;
 use crate::metrics::Metrics;
 use crate::node::NodeHandle;
 use crate::raft::Role;
 use crate::security::Tls;
+use crate::server::PortUsage;
 use crate::status::{NodeStatus, Topic};
 use crate::types::NodeId;
 use process::Process;
@@ -39,7 +42,7 @@ pub fn router() -> Router {
 
 async fn scrape(Extension(entrance): Extension<Entrance>) -> Response {
     match entrance.exporter() {
-        Some(exporter) => ([(CONTENT_TYPE, OPEN_METRICS)], exporter.text(&entrance.status())).into_response(),
+        Some(exporter) => ([(CONTENT_TYPE, OPEN_METRICS)], exporter.text(&entrance)).into_response(),
         None => (StatusCode::NOT_FOUND, "this node runs with --metrics false\n").into_response(),
     }
 }
@@ -66,12 +69,14 @@ impl Exporter {
         }))
     }
 
-    fn text(&self, status: &NodeStatus) -> String {
+    fn text(&self, entrance: &Entrance) -> String {
+        let status = entrance.status();
         let (mut registry, mut text) = (Registry::default(), String::new());
         for add in [Self::add_node, Self::add_locks, Self::add_partitions, Self::add_peers] {
-            add(self, &mut registry, status);
+            add(self, &mut registry, &status);
         }
         self.add_work(&mut registry);
+        add_port(&mut registry, &entrance.connection.port_usage());
         self.process.add(&mut registry);
         encode(&mut text, &registry).expect("a string takes any text");
         text
@@ -320,6 +325,34 @@ impl Exporter {
             metrics.log_queue.clone(),
         );
     }
+}
+
+fn add_port(out: &mut Registry, usage: &PortUsage) {
+    out.register(
+        "kapu_open_streams",
+        "Open gRPC streams of clients, without unary calls",
+        gauge(usage.open_streams),
+    );
+    out.register(
+        "kapu_max_streams",
+        "Limit for open gRPC streams",
+        gauge(limits::NODE_STREAMS_MAX),
+    );
+    out.register(
+        "kapu_refused_streams",
+        "New gRPC streams that were refused because too many were open",
+        ConstCounter::new(usage.refused_streams),
+    );
+    out.register(
+        "kapu_unread_bytes",
+        "Memory of the replies that clients have not read",
+        gauge(usage.unread_bytes),
+    );
+    out.register(
+        "kapu_unread_disconnects",
+        "Connections that this node has closed because of their unread replies",
+        ConstCounter::new(usage.unread_disconnects),
+    );
 }
 
 fn gauge(value: impl TryInto<i64>) -> ConstGauge {

@@ -3,11 +3,11 @@
 //! The list is in `tests/entry-points.txt`; `UPDATE_GOLDENFILES=1` writes it. The Python tests walk it with real
 //! processes and wrong certificates, and need a request for each new line.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use http_body_util::BodyExt as _;
 use prost::Message as _;
-use prost_types::FileDescriptorSet;
+use prost_types::{FileDescriptorSet, MethodDescriptorProto};
 use tonic::body::Body;
 use tower::ServiceExt as _;
 
@@ -34,24 +34,35 @@ impl FrameHandler for KnowsNobody {
     }
 }
 
-/// The protocol and the path of each route. A router shows its paths only in its debug format.
-fn registered(routes: Routes) -> BTreeSet<(&'static str, String)> {
+/// All methods of gRPC, by their paths.
+pub fn grpc_methods() -> BTreeMap<String, MethodDescriptorProto> {
     let sets = [
         &include_bytes!("../../../proto/generated.binpb")[..],
         tonic_health::pb::FILE_DESCRIPTOR_SET,
         tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET,
         tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET,
     ];
-    let mut methods = Vec::new();
+    let mut methods = BTreeMap::new();
     for file in sets
         .into_iter()
         .flat_map(|set| FileDescriptorSet::decode(set).unwrap().file)
     {
         for service in &file.service {
             let name = format!("/{}.{}/", file.package(), service.name()).replace("/.", "/");
-            methods.extend(service.method.iter().map(|method| format!("{name}{}", method.name())));
+            methods.extend(
+                service
+                    .method
+                    .iter()
+                    .map(|method| (format!("{name}{}", method.name()), method.clone())),
+            );
         }
     }
+    methods
+}
+
+/// The protocol and the path of each route. A router shows its paths only in its debug format.
+fn registered(routes: Routes) -> BTreeSet<(&'static str, String)> {
+    let methods = grpc_methods();
     let (text, mut all) = (format!("{:?}", routes.into_axum_router()), BTreeSet::new());
     for path in text
         .split('"')
@@ -61,7 +72,7 @@ fn registered(routes: Routes) -> BTreeSet<(&'static str, String)> {
         match path.strip_suffix("{*rest}") {
             Some(service) => all.extend(
                 methods
-                    .iter()
+                    .keys()
                     .filter(|method| method.starts_with(service))
                     .map(|method| ("grpc", method.clone())),
             ),

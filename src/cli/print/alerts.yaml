@@ -149,6 +149,21 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value }} open connections and files, which is near its limit."
           description: "Look for a program that creates a new client for each lock. Raise LimitNOFILE if it is below 65536."
 
+      - alert: KapuManyStreams
+        expr: kapu_open_streams > 0.5 * kapu_max_streams
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Clients keep {{ $value }} gRPC streams open on {{ $labels.instance }}, more than half of its limit."
+          description: "Near the limit, new streams are refused, and leases of etcd may end. Look for a program that opens streams and never closes them."
+
+      - alert: KapuUnreadReplies
+        expr: increase(kapu_unread_disconnects_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has disconnected clients that did not read their replies in time."
+          description: "Search its log for `unread replies`. Check whether the named client hangs, or sends requests faster than it reads."
+
       - alert: KapuCertificateEndsSoon
         expr: kapu_certificate_expiry_timestamp_seconds - time() < 3 * 86400 and on (job, instance) kapu_node_warning{topic="certificate_ends"} == 1
         for: 5m

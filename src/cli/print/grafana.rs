@@ -21,7 +21,7 @@ enum Panel {
 use Panel::{Lines, Number, Problem, Rate, Row, Times};
 
 #[rustfmt::skip]
-const PANELS: [(&str, Panel); 33] = [
+const PANELS: [(&str, Panel); 36] = [
     ("Nodes down", Problem("sum(1 - up{@})")),
     ("Partitions without a leader", Problem("max(kapu_leaderless_partitions{@})")),
     ("Partitions that lack a replica", Problem("min(kapu_degraded_partitions{@})")),
@@ -55,6 +55,9 @@ const PANELS: [(&str, Panel); 33] = [
     ("Free disk space", Lines("bytes", "instance", "kapu_disk_free_bytes{@}")),
     ("Written to the disk", Rate("Bps", "instance", "kapu_disk_written_bytes_total{@}")),
     ("Connections and files", Lines("short", "instance", "process_open_fds{@}")),
+    ("Open gRPC streams", Lines("short", "instance", "kapu_open_streams{@}")),
+    ("Unread replies", Lines("bytes", "instance", "kapu_unread_bytes{@}")),
+    ("Disconnects for unread replies", Rate("ops", "instance", "kapu_unread_disconnects_total{@}")),
 ];
 
 const SELECTED: &str = r#"job="$job",instance=~"$instance""#;

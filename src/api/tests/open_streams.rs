@@ -1,0 +1,42 @@
+//! Tests of the limit for the open streams of all clients.
+
+use tonic::body::Body;
+use tower::ServiceExt as _;
+
+use super::entry_points::grpc_methods;
+use super::*;
+use crate::server::ConnectionState;
+
+const PIPELINE: &str = "/kapu.v1.LockService/Pipeline";
+
+/// The response to an empty call, or `None` if the limit has refused it.
+async fn call(port: &Guarded, connection: &ConnectionState, path: &str) -> Option<http::Response<Body>> {
+    let request = http::Request::post(path)
+        .version(http::Version::HTTP_2)
+        .extension(connection.clone());
+    let Ok(response) = port.clone().oneshot(request.body(Body::empty()).unwrap()).await;
+    let code = Status::from_header_map(response.headers()).map(|status| status.code());
+    (code != Some(Code::ResourceExhausted)).then_some(response)
+}
+
+/// Symptom: clients that never closed their streams could take all memory of a node.
+#[tokio::test]
+async fn a_full_node_serves_unary_calls_and_a_few_streams_of_each_connection() {
+    let ((double, _asked), (_stop, running)) = (mpsc::unbounded_channel(), watch::channel(()));
+    let port = all_routes(Double::new(double), Security::default(), running);
+    let (connection, mut open) = (ConnectionState::at_port_full_of_streams(), Vec::new());
+    for _ in 0..limits::CONNECTION_STREAMS_RESERVED {
+        open.push(call(&port, &connection, PIPELINE).await.unwrap().into_body());
+    }
+
+    let mut refusals = 0;
+    for (path, method) in grpc_methods() {
+        let is_refused = call(&port, &connection, &path).await.is_none();
+        assert_eq!(is_refused, method.server_streaming(), "is {path} in STREAM_PATHS?");
+        refusals += u64::from(is_refused);
+    }
+    assert_eq!(connection.port_usage().refused_streams, refusals);
+
+    open.pop();
+    assert!(call(&port, &connection, PIPELINE).await.is_some());
+}
