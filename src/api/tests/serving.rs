@@ -5,6 +5,8 @@ use tonic::body::Body;
 use tower::ServiceExt as _;
 
 use super::*;
+use crate::lock::{Holder, Listed};
+use crate::types::{Info, Permits};
 
 #[tokio::test]
 async fn garbage_and_half_connections_do_not_end_the_service() {
@@ -159,6 +161,57 @@ async fn the_lists_of_all_connections_share_one_limit_of_requests() {
             is_last: true,
         };
         served.answer(Ok(first)).await;
+        for _ in 0..requests {
+            unanswered.push(served.next().await);
+        }
+        assert!(served.asked.is_empty());
+    }
+}
+
+/// Answers the reads with which a call finds the sessions of the lease 1000: one in each of 200 partitions.
+async fn answer_as_home_of_lease(served: &mut Served) {
+    let holder = |info| Holder {
+        owner: Owner::new(b"lease").unwrap(),
+        info: Info::new(info).unwrap(),
+        fencing_token: FencingToken(1),
+        held_for_ms: 0,
+        expires_in_ms: 60_000,
+        is_lost: false,
+    };
+    let link = |partition| Listed {
+        resource: Resource::new(&format!(".session/0/lease/{:016x}/{partition}", 1000)).unwrap(),
+        number: 0,
+        permits: Permits::EXCLUSIVE,
+        holder: holder("1"),
+    };
+    let home = Outcome::Got {
+        holder: holder("60000"),
+        holders: 1,
+        waiters: 0,
+    };
+    let links = Outcome::Listed {
+        items: (100..300).map(link).collect(),
+        partitions: Some(1000),
+        is_last: true,
+    };
+    for outcome in [home.clone(), links, home] {
+        served.answer(Ok(outcome)).await;
+    }
+}
+
+/// Symptom: many calls of `LeaseTimeToLive` overloaded a node, and the lease of another client ended.
+#[tokio::test]
+async fn the_lease_reads_of_all_connections_share_one_limit_of_requests() {
+    let (mut served, mut unanswered) = (start_with(1000).await, Vec::new());
+    for requests in [1 + limits::LIST_REQUESTS_MAX, 1] {
+        let mut client = etcd_client::Client::connect([served.address.to_string()], None)
+            .await
+            .unwrap();
+        TokioSpawn.spawn(
+            "call",
+            Box::pin(async move { drop(client.lease_time_to_live(1000, None).await) }),
+        );
+        answer_as_home_of_lease(&mut served).await;
         for _ in 0..requests {
             unanswered.push(served.next().await);
         }
