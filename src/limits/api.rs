@@ -64,7 +64,7 @@ pub const BODY_BYTES_MAX: usize = 6 * REQUEST_BYTES_MAX;
 pub const BODY_TIME_MAX: Duration = Duration::from_secs(10);
 /// The maximum number of items in one page of a list over REST.
 pub const PAGE_ITEMS_MAX: usize = 1000;
-/// Such a page also ends when the texts in its items have this number of bytes, before JSON escapes them.
+/// Such a page also ends with the item at which its JSON reaches this number of bytes.
 pub const PAGE_BYTES_MAX: usize = 512 * 1024;
 /// The maximum number of lists that one connection has requested and not read, and the same for other large replies.
 /// Further calls wait, and are refused after their timeout.

@@ -404,6 +404,16 @@ def test_pages_list_more_than_1000_locks_in_order(follower, name):
     assert [item["resource"] for page in pages for item in page["items"]] == names
 
 
+def test_the_size_of_a_page_counts_the_escapes_of_json(follower, name):
+    """Symptom: a page with control characters had 3 MiB."""
+    for number in range(30):
+        success(lock(follower, f"{name}/{number}", "a", info="\x01" * 4096))
+    first = follower.get("/v1/locks", prefix=name)
+    assert 512 * 1024 <= len(first.content) < (512 + 32) * 1024
+    second = success(follower.get("/v1/locks", prefix=name, after=first.json()["next"]))
+    assert len(first.json()["items"] + second["items"]) == 30
+
+
 def test_a_limit_makes_pages_shorter(follower, name):
     names = [f"{name}/{number}" for number in range(3)]
     for resource in names:

@@ -148,7 +148,9 @@ pub async fn list(Extension(entrance): Node, Params(params): Params<List>) -> Re
             permits: listed.permits.0,
             holder: listed.holder.into(),
         };
-        bytes += item.resource.len() + item.holder.owner.len() + item.holder.info.len();
+        bytes += serde_json::to_vec(&item)
+            .expect("an item has only texts and numbers")
+            .len();
         let is_full = items.len() + 1 == limit || bytes >= PAGE_BYTES_MAX;
         next = is_full.then(|| encode_after(&item));
         items.push(item);
