@@ -4,12 +4,15 @@
 //! leaks streams usually runs on many machines.
 //!
 //! A connection gets a new stream only while it has fewer streams than the port has left (the "dynamic threshold" of
-//! Choudhury and Hahne, 1998). So the connections with the most streams are refused first, and room remains for the
-//! others. An open stream is never closed for this limit, because it may renew a lease.
+//! Choudhury and Hahne, 1998). So the connections with the most streams are refused first. If they grow together, room
+//! remains for the others. If they grow one after another, the others may get only their reserved streams.
+//!
+//! An open stream is never closed for this limit, because it may renew a lease.
 
+use std::collections::BTreeMap;
+use std::fmt;
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::clock::SystemClock;
 use crate::limits::{CONNECTION_STREAMS_RESERVED, NODE_STREAMS_MAX};
@@ -18,63 +21,100 @@ use crate::warning::RareWarning;
 /// The streams of all connections of a port.
 #[derive(Default)]
 pub(super) struct StreamsOfPort {
-    pub open: AtomicUsize,
-    pub refused: AtomicU64,
+    counts: Mutex<Counts>,
     warning: RareWarning,
 }
 
-/// The streams of one connection.
-pub(super) struct StreamsOfConnection {
-    pub port: Arc<StreamsOfPort>,
-    client: SocketAddr,
-    open: AtomicUsize,
+#[derive(Default)]
+pub(super) struct Counts {
+    /// Only the connections that have a stream.
+    by_client: BTreeMap<SocketAddr, usize>,
+    /// The sum of `by_client`.
+    pub open: usize,
+    pub refused: u64,
 }
 
 /// Counts one stream, until this is dropped.
-pub struct OpenStream(Arc<StreamsOfConnection>);
+pub struct OpenStream {
+    port: Arc<StreamsOfPort>,
+    client: SocketAddr,
+}
 
 /// The refusal of a new stream.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "too many open gRPC streams: {of_connection} on this connection, and {of_port} on the node, whose limit is \
-     {NODE_STREAMS_MAX}. Close unused streams, or use another node"
+    "too many open gRPC streams: this connection has {of_connection}, and the node has only {left} of \
+     {NODE_STREAMS_MAX} left for all clients. Close unused streams, or use another node"
 )]
 pub struct TooManyStreams {
     of_connection: usize,
-    of_port: usize,
+    left: usize,
 }
 
 impl StreamsOfPort {
-    pub fn add_connection(self: &Arc<Self>, client: SocketAddr) -> Arc<StreamsOfConnection> {
-        Arc::new(StreamsOfConnection {
+    pub fn open_stream(self: &Arc<Self>, client: SocketAddr) -> Result<OpenStream, TooManyStreams> {
+        let mut counts = self.counts();
+        let added = counts.add(client);
+        // The alert `KapuManyStreams` has the same threshold, and refers to this warning.
+        if counts.open > NODE_STREAMS_MAX / 2 {
+            self.warning.warn(
+                &SystemClock,
+                format_args!("{counts}. Check whether this client closes its streams"),
+            );
+        }
+        added.map(|()| OpenStream {
             port: Arc::clone(self),
             client,
-            open: AtomicUsize::default(),
         })
+    }
+
+    pub fn counts(&self) -> MutexGuard<'_, Counts> {
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl StreamsOfConnection {
-    pub fn open_stream(self: &Arc<Self>) -> Result<OpenStream, TooManyStreams> {
-        let Self { port, client, open } = &**self;
-        // Count before the check, so that concurrent calls see each other.
-        let (of_connection, of_port) = (open.fetch_add(1, Relaxed), port.open.fetch_add(1, Relaxed));
-        let stream = OpenStream(Arc::clone(self));
-        if of_connection < CONNECTION_STREAMS_RESERVED || of_connection < NODE_STREAMS_MAX.saturating_sub(of_port) {
-            return Ok(stream);
+impl Counts {
+    fn add(&mut self, client: SocketAddr) -> Result<(), TooManyStreams> {
+        let own = self.by_client.entry(client).or_default();
+        let left = NODE_STREAMS_MAX.saturating_sub(self.open);
+        if *own >= left.max(CONNECTION_STREAMS_RESERVED) {
+            self.refused += 1;
+            return Err(TooManyStreams {
+                of_connection: *own,
+                left,
+            });
         }
-        let refusal = TooManyStreams { of_connection, of_port };
-        port.refused.fetch_add(1, Relaxed);
-        port.warning
-            .warn(&SystemClock, format_args!("a call of {client} is refused: {refusal}"));
-        Err(refusal)
+        *own += 1;
+        self.open += 1;
+        Ok(())
+    }
+
+    fn remove(&mut self, client: SocketAddr) {
+        let own = self.by_client.remove(&client).expect("the stream was added");
+        if own > 1 {
+            self.by_client.insert(client, own - 1);
+        }
+        self.open -= 1;
+    }
+}
+
+impl fmt::Display for Counts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "clients have {} open gRPC streams, and the limit is {NODE_STREAMS_MAX}",
+            self.open
+        )?;
+        match self.by_client.iter().max_by_key(|(_, count)| **count) {
+            Some((client, count)) => write!(f, ". {client} has the most: {count}"),
+            None => Ok(()),
+        }
     }
 }
 
 impl Drop for OpenStream {
     fn drop(&mut self) {
-        self.0.open.fetch_sub(1, Relaxed);
-        self.0.port.open.fetch_sub(1, Relaxed);
+        self.port.counts().remove(self.client);
     }
 }
 
@@ -84,22 +124,29 @@ mod tests {
 
     use super::*;
 
-    fn connect(port: &Arc<StreamsOfPort>) -> Arc<StreamsOfConnection> {
-        port.add_connection(([127, 0, 0, 1], 1).into())
+    fn open(port: &Arc<StreamsOfPort>, client: u16) -> Option<OpenStream> {
+        port.open_stream(([127, 0, 0, 1], client).into()).ok()
     }
 
     #[test]
     fn clients_that_leak_at_the_same_rate_leave_room_for_others() {
         let port = Arc::default();
-        let leaking = [(); 31].map(|()| connect(&port));
-        let attempts = leaking.iter().cycle().take(2 * NODE_STREAMS_MAX);
-        let leaked = Vec::from_iter(attempts.filter_map(|connection| connection.open_stream().ok()));
+        let attempts = (1..32).cycle().take(2 * NODE_STREAMS_MAX);
+        let leaked = Vec::from_iter(attempts.filter_map(|client| open(&port, client)));
         assert_eq!(leaked.len(), NODE_STREAMS_MAX / 32 * 31);
 
-        let healthy = connect(&port);
-        let opened = Vec::from_iter(from_fn(|| healthy.open_stream().ok()));
-        assert_eq!(opened.len(), NODE_STREAMS_MAX / 64);
-        drop((leaked, opened));
-        assert_eq!(port.open.load(Relaxed), 0);
+        let healthy = Vec::from_iter(from_fn(|| open(&port, 32)));
+        assert_eq!(healthy.len(), NODE_STREAMS_MAX / 64);
+        drop((leaked, healthy));
+        let counts = port.counts();
+        assert_eq!((counts.open, counts.by_client.len()), (0, 0));
+    }
+
+    /// Symptom: the log named a healthy client that was refused, and none of those that had filled the node.
+    #[test]
+    fn the_warning_names_the_client_with_the_most_streams() {
+        let port = Arc::default();
+        let _streams = [1, 2, 2, 2, 3].map(|client| open(&port, client));
+        assert!(port.counts().to_string().ends_with("127.0.0.1:2 has the most: 3"));
     }
 }

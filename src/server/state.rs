@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use http::header::{AUTHORIZATION, HeaderMap};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::open_streams::{OpenStream, StreamsOfConnection, StreamsOfPort, TooManyStreams};
+use super::open_streams::{OpenStream, StreamsOfPort, TooManyStreams};
 use super::unread::{UnreadBytes, UnreadOfConnection, UnreadOfPort};
 use crate::limits;
 use crate::security::{Authenticated, Certificate, Evidence, Identity};
@@ -21,9 +21,7 @@ pub struct ConnectionState(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     /// `None` for a peer: its connection carries the requests of many clients.
-    unread: Option<Arc<UnreadOfConnection>>,
-    /// `None` for a peer.
-    streams: Option<Arc<StreamsOfConnection>>,
+    client: Option<ClientOfPort>,
     is_introduced: AtomicBool,
     /// The last authentication of each identity. A proxy may use one connection for several.
     clients: Mutex<BTreeMap<Identity, Arc<Authenticated>>>,
@@ -39,13 +37,20 @@ struct Shared {
 }
 
 /// The limits that all connections of the port for clients share.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct ClientPort {
-    pub unread: Arc<UnreadOfPort>,
+    unread: Arc<UnreadOfPort>,
     pub streams: Arc<StreamsOfPort>,
 }
 
-/// How much of these limits is in use, for the metrics.
+/// A connection that counts towards the limits of its port.
+struct ClientOfPort {
+    port: ClientPort,
+    address: SocketAddr,
+    unread: Arc<UnreadOfConnection>,
+}
+
+/// What all clients use of the limits of their port, for the metrics.
 #[derive(Default)]
 pub struct PortUsage {
     pub open_streams: usize,
@@ -61,10 +66,10 @@ fn permits(cell: &OnceLock<Arc<Semaphore>>, count: usize) -> Arc<Semaphore> {
 }
 
 impl ClientPort {
-    pub fn add_connection(&self, client: SocketAddr) -> ConnectionState {
+    pub fn add_connection(&self, address: SocketAddr) -> ConnectionState {
+        let (port, unread) = (self.clone(), self.unread.add_connection(address));
         ConnectionState(Arc::new(Shared {
-            unread: Some(self.unread.add_connection(client)),
-            streams: Some(self.streams.add_connection(client)),
+            client: Some(ClientOfPort { port, address, unread }),
             ..Shared::default()
         }))
     }
@@ -142,37 +147,35 @@ impl ConnectionState {
 
     /// A counter for one reply, which begins at zero. See [`limits::UNREAD_BYTES_MAX`].
     pub fn new_reply_counter(&self) -> UnreadBytes {
-        UnreadBytes::new(self.0.unread.clone())
+        UnreadBytes::new(self.0.client.as_ref().map(|client| Arc::clone(&client.unread)))
     }
 
     /// Counts a gRPC stream towards [`limits::NODE_STREAMS_MAX`]. `None` for a peer, whose streams do not count.
     pub fn open_stream(&self) -> Result<Option<OpenStream>, TooManyStreams> {
-        self.0
-            .streams
-            .as_ref()
-            .map(StreamsOfConnection::open_stream)
-            .transpose()
+        let open = |client: &ClientOfPort| client.port.streams.open_stream(client.address);
+        self.0.client.as_ref().map(open).transpose()
     }
 
     /// The usage of all connections at the port of this one.
     pub fn port_usage(&self) -> PortUsage {
-        let (Some(streams), Some(unread)) = (&self.0.streams, &self.0.unread) else {
+        let Some(ClientOfPort { port, .. }) = &self.0.client else {
             return PortUsage::default();
         };
+        let (unread_bytes, streams) = (port.unread.bytes(), port.streams.counts());
         PortUsage {
-            open_streams: streams.port.open.load(Relaxed),
-            refused_streams: streams.port.refused.load(Relaxed),
-            unread_bytes: unread.port.bytes(),
-            unread_disconnects: unread.port.disconnects.load(Relaxed),
+            open_streams: streams.open,
+            refused_streams: streams.refused,
+            unread_bytes,
+            unread_disconnects: port.unread.disconnects.load(Relaxed),
         }
     }
 
     /// As [`UnreadOfConnection::poll_must_close`].
     pub(super) fn poll_must_close(&self, context: &Context<'_>) -> Poll<()> {
         self.0
-            .unread
+            .client
             .as_ref()
-            .map_or(Poll::Pending, |unread| unread.poll_must_close(context))
+            .map_or(Poll::Pending, |client| client.unread.poll_must_close(context))
     }
 
     fn clients(&self) -> MutexGuard<'_, BTreeMap<Identity, Arc<Authenticated>>> {

@@ -1,7 +1,5 @@
 //! Tests of the accept loop over loopback sockets.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -110,7 +108,7 @@ impl ConnectionState {
     /// A new connection at a port whose other clients have all streams.
     pub(crate) fn at_port_full_of_streams() -> Self {
         let port = state::ClientPort::default();
-        port.streams.open.store(limits::NODE_STREAMS_MAX, Relaxed);
+        port.streams.counts().open = limits::NODE_STREAMS_MAX;
         port.add_connection(([127, 0, 0, 1], 1).into())
     }
 

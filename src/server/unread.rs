@@ -36,7 +36,7 @@ pub(super) struct UnreadOfPort {
 
 /// The unread replies of one connection.
 pub(super) struct UnreadOfConnection {
-    pub port: Arc<UnreadOfPort>,
+    port: Arc<UnreadOfPort>,
     number: usize,
     client: SocketAddr,
     bytes: AtomicUsize,
