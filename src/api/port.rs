@@ -201,15 +201,18 @@ impl Service<Request<Body>> for Guarded {
             Err(denied) => return Either::Right(ok(self.port.refuse(&request, denied))),
         };
         let connection = ConnectionState::of(request.extensions());
+        let entrance = Entrance::new(Arc::clone(&self.port), principal, connection.clone());
         let stream = match STREAM_PATHS
             .contains(&request.uri().path())
             .then(|| connection.open_stream())
         {
             None => None,
             Some(Ok(stream)) => stream,
-            Some(Err(full)) => return Either::Right(ok(grpc::status_of_full(&full.to_string()).into_http())),
+            Some(Err(full)) => {
+                entrance.discard(request.into_body());
+                return Either::Right(ok(grpc::status_of_full(&full.to_string()).into_http()));
+            }
         };
-        let entrance = Entrance::new(Arc::clone(&self.port), principal, connection.clone());
         request.extensions_mut().insert(entrance);
         let trace = request
             .headers()
