@@ -64,7 +64,9 @@ fn shorten_error(headers: &mut HeaderMap) {
         let is_in_escape = |at: usize| bytes[at - 2..at].contains(&b'%');
         let is_in_character = |at: usize| matches!(bytes[at..], [b'%', b'8' | b'9' | b'A' | b'B', ..]);
         let end = (2..=GRPC_MESSAGE_BYTES_MAX).rfind(|at| !is_in_escape(*at) && !is_in_character(*at));
-        *text = HeaderValue::from_bytes(&bytes[..end.unwrap_or(0)]).expect("the start of a header is valid");
+        // The errors for etcd have plain spaces, and a header must not end with one.
+        let start = bytes[..end.unwrap_or(0)].trim_ascii_end();
+        *text = HeaderValue::from_bytes(start).expect("the start of a header is valid");
     }
 }
 
@@ -83,6 +85,14 @@ mod tests {
                 &text[..shift + (GRPC_MESSAGE_BYTES_MAX - shift) / 9 * 3]
             );
         }
+    }
+
+    #[test]
+    fn a_cut_error_does_not_end_with_a_space() {
+        let text = "x ".repeat(GRPC_MESSAGE_BYTES_MAX).parse().unwrap();
+        let mut headers = HeaderMap::from_iter([(Status::GRPC_MESSAGE, text)]);
+        shorten_error(&mut headers);
+        assert_eq!(headers[Status::GRPC_MESSAGE].len(), GRPC_MESSAGE_BYTES_MAX - 1);
     }
 
     /// Symptom: 144,000 unread replies of 20 bytes took 1 GiB, and no connection was closed.
