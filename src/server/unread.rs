@@ -6,7 +6,8 @@
 //!
 //! The port closes the connection with the greatest product of size and age of its unread replies. By size alone, many
 //! hung clients could fill the port, and each burst of a healthy client would then close its connection. By age alone,
-//! one greedy client would close the connections of all slow ones.
+//! one greedy client would close the connections of all slow ones. The age stops at [`UNREAD_AGE_MAX`], so very many
+//! small connections could still fill the port. If those of that age use over half of the limit, one of them is closed.
 //!
 //! `api/response.rs` counts the bodies of all responses. A protocol with a long queue of replies must also count that
 //! queue, as `api/grpc/pipeline.rs` and `api/streams.rs` do. The port for peers has only the limits of each stream.
@@ -137,8 +138,15 @@ impl Table {
     }
 
     fn remove_worst(&mut self, now: Duration) -> Row {
-        let weight = |row: &&Row| row.bytes as u128 * now.saturating_sub(row.since).min(UNREAD_AGE_MAX).as_nanos();
-        let worst = self.rows.values().max_by_key(weight).map(|row| row.connection.number);
+        let age = |row: &Row| now.saturating_sub(row.since).min(UNREAD_AGE_MAX);
+        let is_hung = |row: &&Row| age(row) == UNREAD_AGE_MAX;
+        let hung_bytes: usize = self.rows.values().filter(is_hung).map(|row| row.bytes).sum();
+        let candidates = self
+            .rows
+            .values()
+            .filter(|row| is_hung(row) || hung_bytes <= UNREAD_BYTES_MAX / 2);
+        let weight = |row: &&Row| row.bytes as u128 * age(row).as_nanos();
+        let worst = candidates.max_by_key(weight).map(|row| row.connection.number);
         worst
             .and_then(|number| self.remove(number))
             .expect("the table is not empty")
@@ -209,14 +217,14 @@ mod tests {
     /// An update is (time in seconds, connection, unread bytes in percent of the limit).
     fn closed_after(updates: &[(u64, usize, usize)]) -> Vec<usize> {
         let port = Arc::<UnreadOfPort>::default();
-        let connections = [0; 4].map(|_| port.add_connection(([127, 0, 0, 1], 1).into()));
+        let connections = [0; 100].map(|_| port.add_connection(([127, 0, 0, 1], 1).into()));
         for &(second, number, percent) in updates {
             connections[number]
                 .bytes
                 .store(UNREAD_BYTES_MAX / 100 * percent, Relaxed);
             port.update(&connections[number], Duration::from_secs(second));
         }
-        Vec::from_iter((0..4).filter(|number| connections[*number].must_close.load(Relaxed)))
+        Vec::from_iter((0..100).filter(|number| connections[*number].must_close.load(Relaxed)))
     }
 
     #[test]
@@ -233,6 +241,15 @@ mod tests {
             ]),
             [0]
         );
+    }
+
+    /// Symptom: 1,005 hung connections stayed open, and a client that read 4 MB a second was closed again and again.
+    #[test]
+    fn many_small_hung_clients_make_room_for_a_healthy_one() {
+        let mut updates = Vec::from_iter((1..=90).map(|hung| (0, hung, 1)));
+        updates.extend([(60, 0, 5), (61, 0, 20)]);
+        let closed = closed_after(&updates);
+        assert_eq!((closed.len(), closed.contains(&0)), (10, false));
     }
 
     #[test]
