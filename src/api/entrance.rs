@@ -5,11 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream};
-use futures_util::{FutureExt as _, Stream, StreamExt, TryStreamExt as _};
-use http_body_util::BodyExt as _;
+use futures_util::{Stream, StreamExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
-use tonic::body::Body;
 
 use super::audit;
 use super::forced::Notices;
@@ -21,10 +19,9 @@ use super::telemetry::Telemetry;
 use crate::admin::{AdminCaller, AdminReply, AdminRequest};
 use crate::client::proxy::Proxy;
 use crate::client::{CallOptions, Caller, Client, ClientEnv, ClientError};
-use crate::clock::{BoxFuture, Clock as _, SystemClock};
+use crate::clock::{BoxFuture, SystemClock};
 use crate::config::CLIENT_ADDRESS_DEFAULT;
 use crate::error::{AdminError, CallError, Denied, NotLeader, RequestError};
-use crate::limits::DISCARD_TIME_MAX;
 use crate::lock::{Command, ForcedRelease, HoldId, Outcome, Request};
 use crate::security::Access;
 use crate::server::ConnectionState;
@@ -123,18 +120,6 @@ impl Entrance {
     /// Starts a task for the requests of a stream.
     pub fn stream_task(&self) -> StreamTask {
         StreamTask::start(&*self.port.options.spawn)
-    }
-
-    /// Reads the requests that a client sends before it learns that its gRPC call is refused.
-    ///
-    /// If the body were dropped, `h2` would count their frames as unread for ever. After about 8,400 small frames, it
-    /// would close the connection with all its other calls (see [`crate::limits::CLIENT_STREAM_WINDOW_BYTES`]).
-    pub fn discard(&self, requests: Body) {
-        let frames = requests
-            .into_data_stream()
-            .take_until(SystemClock.sleep(DISCARD_TIME_MAX));
-        let read = frames.try_for_each(async |_| Ok(())).map(drop);
-        self.port.options.spawn.spawn("refused call", Box::pin(read));
     }
 
     pub fn node(&self) -> NodeId {

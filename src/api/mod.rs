@@ -28,6 +28,7 @@ mod owner;
 mod page;
 mod port;
 mod principal;
+mod request;
 mod response;
 mod rest;
 mod services;
@@ -39,8 +40,8 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use axum::response::{IntoResponse, Response};
-use axum::{Extension, Router};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tonic::Status;
@@ -183,16 +184,11 @@ fn reflection() -> Router {
         .merge(route(old.max_decoding_message_size(limits::REQUEST_BYTES_MAX)))
 }
 
-async fn unknown_path(
-    Extension(entrance): Extension<Entrance>,
-    request: http::request::Parts,
-    body: axum::body::Body,
-) -> Response {
+async fn unknown_path(request: http::request::Parts) -> Response {
     let path = request.uri.path();
     if !grpc::is_call(&request.headers) {
         return rest::wrong_path(path).into_response();
     }
-    entrance.discard(tonic::body::Body::new(body));
     let status = etcd::not_served(path).unwrap_or_else(|| Status::unimplemented(format!("kapu does not serve {path}")));
     status.into_http()
 }

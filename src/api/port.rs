@@ -1,7 +1,7 @@
-//! What all calls at one port share, and the authentication in front of all its routes.
+//! What all calls at one port share, and the checks in front of all its routes: authentication and open streams.
 //!
 //! A handler reaches the node only through an [`Entrance`], and only [`Guarded`] creates one. So a new route cannot
-//! skip the check.
+//! skip the checks.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -20,12 +20,13 @@ use tonic::service::Routes;
 
 use super::forced::Pipelines;
 use super::principal::Principal;
+use super::request::RequestBody;
 use super::{Backend, Entrance, Options, grpc, health, host, response, rest};
 use crate::clock::{BoxFuture, SystemClock};
 use crate::limits;
 use crate::network::ForwardedRequests;
 use crate::security::{Authenticated, Denied, Security};
-use crate::server::{ConnectionState, OpenStream};
+use crate::server::{ConnectionState, OpenStream, TooManyStreams};
 use crate::trace::{self, Trace, Traced};
 use crate::types::NodeId;
 use crate::warning::RareWarning;
@@ -171,7 +172,7 @@ impl Port {
     }
 }
 
-/// The routes of a port, behind its authentication. The body of a refused call is not read.
+/// The routes of a port, behind its authentication. The body of an unauthenticated call is not read.
 #[derive(Clone)]
 pub struct Guarded {
     port: Arc<Port>,
@@ -181,7 +182,7 @@ pub struct Guarded {
 /// The call of a known sender. `TryJoin` only carries arguments to [`response::finish`]. The type of a capturing
 /// closure has no name, so the future would need a `Box`.
 type Routed = MapOk<
-    TryJoin<<Routes as Service<Request<Body>>>::Future, Ready<Result<Carried, Infallible>>>,
+    TryJoin<<Routes as Service<Request<RequestBody>>>::Future, Ready<Result<Carried, Infallible>>>,
     fn((Response<Body>, Carried)) -> Response<Body>,
 >;
 type Carried = (ConnectionState, Option<OpenStream>);
@@ -195,24 +196,18 @@ impl Service<Request<Body>> for Guarded {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
         let principal = match self.port.authenticate(&request) {
             Ok(principal) => principal,
             Err(denied) => return Either::Right(ok(self.port.refuse(&request, denied))),
         };
         let connection = ConnectionState::of(request.extensions());
-        let entrance = Entrance::new(Arc::clone(&self.port), principal, connection.clone());
-        let stream = match STREAM_PATHS
-            .contains(&request.uri().path())
-            .then(|| connection.open_stream())
-        {
-            None => None,
-            Some(Ok(stream)) => stream,
-            Some(Err(full)) => {
-                entrance.discard(request.into_body());
-                return Either::Right(ok(grpc::status_of_full(&full.to_string()).into_http()));
-            }
+        let mut request = RequestBody::wrap(request, &self.port);
+        let stream = match count_stream(request.uri().path(), &connection) {
+            Ok(stream) => stream,
+            Err(full) => return Either::Right(ok(grpc::status_of_full(&full.to_string()).into_http())),
         };
+        let entrance = Entrance::new(Arc::clone(&self.port), principal, connection.clone());
         request.extensions_mut().insert(entrance);
         let trace = request
             .headers()
@@ -221,6 +216,14 @@ impl Service<Request<Body>> for Guarded {
         let routed: Routed = try_join(self.routes.call(request), ok((connection, stream)))
             .map_ok(|(response, (connection, stream))| response::finish(response, connection, stream));
         Either::Left(trace::poll_in(trace, routed))
+    }
+}
+
+/// `None` for a call that does not count.
+fn count_stream(path: &str, connection: &ConnectionState) -> Result<Option<OpenStream>, TooManyStreams> {
+    match STREAM_PATHS.contains(&path) {
+        true => connection.open_stream(),
+        false => Ok(None),
     }
 }
 

@@ -20,8 +20,8 @@ pub const CONNECTION_WAITERS_MAX: usize = CONNECTION_STREAMS_MAX as usize / 4 * 
 /// length, and the total may be half of the connection's window. With this window one stream can never reach that
 /// limit, even if the node is overloaded. Several streams that are not read can.
 pub const CLIENT_STREAM_WINDOW_BYTES: u32 = 64 * 1024;
-/// How long a node reads and discards the requests of a gRPC call that it has refused. It must exceed a round trip.
-pub const DISCARD_TIME_MAX: Duration = Duration::from_secs(1);
+/// How long a node reads and discards the rest of a call that it has refused or ended. It must exceed a round trip.
+pub const ENDED_CALL_READ_TIME_MAX: Duration = Duration::from_secs(1);
 /// The flow control window of a client's connection.
 pub const CLIENT_CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// The maximum number of waiting requests in one pipeline. At the limit, the stream is not read.

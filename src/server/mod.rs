@@ -26,7 +26,7 @@ use crate::env::NetworkError;
 use crate::limits;
 use crate::security::channel::describe;
 pub use accept::{Bounds, descriptors_max};
-pub use open_streams::OpenStream;
+pub use open_streams::{OpenStream, TooManyStreams};
 pub use state::{ConnectionState, PortUsage};
 pub use unread::UnreadBytes;
 
