@@ -16,8 +16,8 @@ use tokio::sync::mpsc;
 use super::ConnectionState;
 use super::connection::Connection;
 use super::handshake::Handshakes;
+use super::port_limits::PortLimits;
 use super::slots::Slots;
-use super::state::ClientPort;
 use crate::clock::{Clock as _, SystemClock};
 use crate::limits;
 use crate::security::Security;
@@ -73,7 +73,7 @@ impl Bounds {
 pub async fn accept(listener: TcpListener, bounds: Bounds, accepted: mpsc::Sender<io::Result<Connection>>) {
     let (max, reports) = (bounds.connections_max, RareWarning::default());
     let (mut slots, handshakes) = (Slots::new(max), Arc::new(Handshakes::new(&bounds)));
-    let clients = ClientPort::default();
+    let port = (!bounds.is_for_peers).then(PortLimits::default);
     loop {
         let (socket, from) = match listener.accept().await {
             Ok(connection) => connection,
@@ -97,10 +97,7 @@ pub async fn accept(listener: TcpListener, bounds: Bounds, accepted: mpsc::Sende
             );
             continue;
         };
-        let state = match bounds.is_for_peers {
-            true => ConnectionState::default(),
-            false => clients.add_connection(from),
-        };
+        let state = ConnectionState::new(port.as_ref().map(|port| port.add_connection(from)));
         let mut deadline = SystemClock.sleep(bounds.start_max);
         match bounds.is_for_peers || bounds.security.authenticator.is_some() {
             true => deadline = slots.add_stranger(from.ip(), deadline),

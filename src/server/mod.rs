@@ -5,6 +5,7 @@ mod authority;
 mod connection;
 mod handshake;
 mod open_streams;
+mod port_limits;
 mod slots;
 mod state;
 #[cfg(test)]
@@ -27,7 +28,8 @@ use crate::limits;
 use crate::security::channel::describe;
 pub use accept::{Bounds, descriptors_max};
 pub use open_streams::{OpenStream, TooManyStreams};
-pub use state::{ConnectionState, PortUsage};
+pub use port_limits::PortUsage;
+pub use state::ConnectionState;
 pub use unread::UnreadBytes;
 
 /// How long open connections may take to close when the listener stops.

@@ -28,8 +28,8 @@ pub(super) struct StreamsOfPort {
 #[derive(Default)]
 pub(super) struct Counts {
     /// Only the connections that have a stream.
-    by_client: BTreeMap<SocketAddr, usize>,
-    /// The sum of `by_client`.
+    by_connection: BTreeMap<SocketAddr, usize>,
+    /// The sum of `by_connection`.
     pub open: usize,
     pub refused: u64,
 }
@@ -57,10 +57,9 @@ impl StreamsOfPort {
         let added = counts.add(client);
         // The alert `KapuManyStreams` has the same threshold, and refers to this warning.
         if counts.open > NODE_STREAMS_MAX / 2 {
-            self.warning.warn(
-                &SystemClock,
-                format_args!("{counts}. Check whether this client closes its streams"),
-            );
+            // The text is built only if it is logged.
+            let text = fmt::from_fn(|f| counts.write_warning(f));
+            self.warning.warn(&SystemClock, format_args!("{text}"));
         }
         added.map(|()| OpenStream {
             port: Arc::clone(self),
@@ -75,7 +74,7 @@ impl StreamsOfPort {
 
 impl Counts {
     fn add(&mut self, client: SocketAddr) -> Result<(), TooManyStreams> {
-        let own = self.by_client.entry(client).or_default();
+        let own = self.by_connection.entry(client).or_default();
         let left = NODE_STREAMS_MAX.saturating_sub(self.open);
         if *own >= left.max(CONNECTION_STREAMS_RESERVED) {
             self.refused += 1;
@@ -90,25 +89,29 @@ impl Counts {
     }
 
     fn remove(&mut self, client: SocketAddr) {
-        let own = self.by_client.remove(&client).expect("the stream was added");
+        let own = self.by_connection.remove(&client).expect("the stream was added");
         if own > 1 {
-            self.by_client.insert(client, own - 1);
+            self.by_connection.insert(client, own - 1);
         }
         self.open -= 1;
     }
-}
 
-impl fmt::Display for Counts {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// Names a host, because a program may also leak connections that have a few streams each.
+    fn write_warning(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut by_host = BTreeMap::<_, usize>::new();
+        for (client, count) in &self.by_connection {
+            *by_host.entry(client.ip()).or_default() += count;
+        }
+        let (host, count) = by_host
+            .into_iter()
+            .max_by_key(|(_, count)| *count)
+            .expect("a stream is open");
         write!(
             f,
-            "clients have {} open gRPC streams, and the limit is {NODE_STREAMS_MAX}",
+            "clients have {} open gRPC streams, and the limit is {NODE_STREAMS_MAX}. The host {host} has the most: \
+             {count}. Check whether its programs close their streams",
             self.open
-        )?;
-        match self.by_client.iter().max_by_key(|(_, count)| **count) {
-            Some((client, count)) => write!(f, ". {client} has the most: {count}"),
-            None => Ok(()),
-        }
+        )
     }
 }
 
@@ -139,14 +142,16 @@ mod tests {
         assert_eq!(healthy.len(), NODE_STREAMS_MAX / 64);
         drop((leaked, healthy));
         let counts = port.counts();
-        assert_eq!((counts.open, counts.by_client.len()), (0, 0));
+        assert_eq!((counts.open, counts.by_connection.len()), (0, 0));
     }
 
     /// Symptom: the log named a healthy client that was refused, and none of those that had filled the node.
     #[test]
-    fn the_warning_names_the_client_with_the_most_streams() {
+    fn the_warning_names_the_host_with_the_most_streams() {
         let port = Arc::default();
-        let _streams = [1, 2, 2, 2, 3].map(|client| open(&port, client));
-        assert!(port.counts().to_string().ends_with("127.0.0.1:2 has the most: 3"));
+        let _leaked = [1, 2, 3].map(|client| open(&port, client));
+        let _healthy = [(); 2].map(|()| port.open_stream(([127, 0, 0, 2], 1).into()));
+        let text = fmt::from_fn(|f| port.counts().write_warning(f)).to_string();
+        assert!(text.contains("127.0.0.1 has the most: 3."), "{text}");
     }
 }

@@ -1,7 +1,6 @@
 //! What all calls of one connection share, and whether its other side is known.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
@@ -9,8 +8,9 @@ use std::task::{Context, Poll};
 use http::header::{AUTHORIZATION, HeaderMap};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::open_streams::{OpenStream, StreamsOfPort, TooManyStreams};
-use super::unread::{UnreadBytes, UnreadOfConnection, UnreadOfPort};
+use super::open_streams::{OpenStream, TooManyStreams};
+use super::port_limits::{ConnectionLimits, PortUsage};
+use super::unread::UnreadBytes;
 use crate::limits;
 use crate::security::{Authenticated, Certificate, Evidence, Identity};
 
@@ -21,7 +21,7 @@ pub struct ConnectionState(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     /// `None` for a peer: its connection carries the requests of many clients.
-    client: Option<ClientOfPort>,
+    limits: Option<ConnectionLimits>,
     is_introduced: AtomicBool,
     /// The last authentication of each identity. A proxy may use one connection for several.
     clients: Mutex<BTreeMap<Identity, Arc<Authenticated>>>,
@@ -36,46 +36,19 @@ struct Shared {
     local_reply_permits: OnceLock<Arc<Semaphore>>,
 }
 
-/// The limits that all connections of the port for clients share.
-#[derive(Clone, Default)]
-pub(super) struct ClientPort {
-    unread: Arc<UnreadOfPort>,
-    pub streams: Arc<StreamsOfPort>,
-}
-
-/// A connection that counts towards the limits of its port.
-struct ClientOfPort {
-    port: ClientPort,
-    address: SocketAddr,
-    unread: Arc<UnreadOfConnection>,
-}
-
-/// What all clients use of the limits of their port, for the metrics.
-#[derive(Default)]
-pub struct PortUsage {
-    pub open_streams: usize,
-    pub refused_streams: u64,
-    pub unread_bytes: usize,
-    /// The connections that were closed for their unread replies.
-    pub unread_disconnects: u64,
-}
-
 /// Creates the semaphore at its first use. Most connections need none.
 fn permits(cell: &OnceLock<Arc<Semaphore>>, count: usize) -> Arc<Semaphore> {
     Arc::clone(cell.get_or_init(|| Semaphore::new(count).into()))
 }
 
-impl ClientPort {
-    pub fn add_connection(&self, address: SocketAddr) -> ConnectionState {
-        let (port, unread) = (self.clone(), self.unread.add_connection(address));
-        ConnectionState(Arc::new(Shared {
-            client: Some(ClientOfPort { port, address, unread }),
+impl ConnectionState {
+    pub(super) fn new(limits: Option<ConnectionLimits>) -> Self {
+        Self(Arc::new(Shared {
+            limits,
             ..Shared::default()
         }))
     }
-}
 
-impl ConnectionState {
     /// The state of the connection on which a request has arrived.
     pub fn of(extensions: &http::Extensions) -> Self {
         extensions.get().cloned().unwrap_or_default()
@@ -147,35 +120,29 @@ impl ConnectionState {
 
     /// A counter for one reply, which begins at zero. See [`limits::UNREAD_BYTES_MAX`].
     pub fn new_reply_counter(&self) -> UnreadBytes {
-        UnreadBytes::new(self.0.client.as_ref().map(|client| Arc::clone(&client.unread)))
+        UnreadBytes::new(self.0.limits.as_ref().map(|limits| Arc::clone(&limits.unread)))
     }
 
     /// Counts a gRPC stream towards [`limits::NODE_STREAMS_MAX`]. `None` for a peer, whose streams do not count.
     pub fn open_stream(&self) -> Result<Option<OpenStream>, TooManyStreams> {
-        let open = |client: &ClientOfPort| client.port.streams.open_stream(client.address);
-        self.0.client.as_ref().map(open).transpose()
+        self.0.limits.as_ref().map(ConnectionLimits::open_stream).transpose()
     }
 
     /// The usage of all connections at the port of this one.
     pub fn port_usage(&self) -> PortUsage {
-        let Some(ClientOfPort { port, .. }) = &self.0.client else {
-            return PortUsage::default();
-        };
-        let (unread_bytes, streams) = (port.unread.bytes(), port.streams.counts());
-        PortUsage {
-            open_streams: streams.open,
-            refused_streams: streams.refused,
-            unread_bytes,
-            unread_disconnects: port.unread.disconnects.load(Relaxed),
-        }
+        self.0
+            .limits
+            .as_ref()
+            .map(ConnectionLimits::port_usage)
+            .unwrap_or_default()
     }
 
-    /// As [`UnreadOfConnection::poll_must_close`].
+    /// Completes when the port needs the memory of this connection's unread replies.
     pub(super) fn poll_must_close(&self, context: &Context<'_>) -> Poll<()> {
         self.0
-            .client
+            .limits
             .as_ref()
-            .map_or(Poll::Pending, |client| client.unread.poll_must_close(context))
+            .map_or(Poll::Pending, |limits| limits.unread.poll_must_close(context))
     }
 
     fn clients(&self) -> MutexGuard<'_, BTreeMap<Identity, Arc<Authenticated>>> {

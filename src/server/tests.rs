@@ -107,14 +107,15 @@ fn the_usage_of_a_port_shows_unread_replies_and_the_connections_closed_for_them(
 impl ConnectionState {
     /// A new connection at a port whose other clients have all streams.
     pub(crate) fn at_port_full_of_streams() -> Self {
-        let port = state::ClientPort::default();
+        let port = port_limits::PortLimits::default();
         port.streams.counts().open = limits::NODE_STREAMS_MAX;
-        port.add_connection(([127, 0, 0, 1], 1).into())
+        Self::new(Some(port.add_connection(([127, 0, 0, 1], 1).into())))
     }
 
     /// A connection that is closed after this many more unread bytes, and the counter of its earlier ones.
     pub(crate) fn with_room_for_unread(bytes: usize) -> (Self, UnreadBytes) {
-        let connection = state::ClientPort::default().add_connection(([127, 0, 0, 1], 1).into());
+        let port = port_limits::PortLimits::default();
+        let connection = Self::new(Some(port.add_connection(([127, 0, 0, 1], 1).into())));
         let mut earlier = connection.new_reply_counter();
         earlier.add(limits::UNREAD_BYTES_MAX + limits::UNREAD_STEP_BYTES - bytes);
         assert!(!earlier.is_closing());

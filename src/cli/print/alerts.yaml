@@ -155,7 +155,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Clients keep {{ $value }} gRPC streams open on {{ $labels.instance }}, more than half of its limit."
-          description: "Near the limit, new streams are refused, and leases of etcd may end. Search its log for `open gRPC streams`: the line names the client with the most."
+          description: "Near the limit, new streams are refused, and leases of etcd may end. Search its log for `open gRPC streams`: the line names the host with the most."
 
       - alert: KapuUnreadReplies
         expr: increase(kapu_unread_disconnects_total[10m]) > 0
