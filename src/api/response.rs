@@ -14,7 +14,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::large_replies::Permit;
-use crate::limits::{FIRST_PART_COST_BYTES, GRPC_MESSAGE_BYTES_MAX, PART_COST_BYTES};
+use crate::limits::{CALL_COST_BYTES, GRPC_MESSAGE_BYTES_MAX, RESPONSE_PART_COST_BYTES};
 use crate::server::{ConnectionState, OpenStream, UnreadBytes};
 
 struct Part {
@@ -33,11 +33,11 @@ impl AsRef<[u8]> for Part {
 /// transport drops the body.
 pub fn finish(mut response: Response<Body>, connection: ConnectionState, stream: Option<OpenStream>) -> Response<Body> {
     let permit = response.extensions_mut().remove::<Permit>();
-    let mut cost = FIRST_PART_COST_BYTES;
+    let mut cost = CALL_COST_BYTES;
     let mut count = move |bytes: Bytes| {
         let mut unread = connection.new_reply_counter();
         unread.add(cost + bytes.len());
-        cost = PART_COST_BYTES;
+        cost = RESPONSE_PART_COST_BYTES;
         Bytes::from_owner(Part {
             bytes,
             _unread: unread,
@@ -64,7 +64,7 @@ fn shorten_error(headers: &mut HeaderMap) {
         let is_in_escape = |at: usize| bytes[at - 2..at].contains(&b'%');
         let is_in_character = |at: usize| matches!(bytes[at..], [b'%', b'8' | b'9' | b'A' | b'B', ..]);
         let end = (2..=GRPC_MESSAGE_BYTES_MAX).rfind(|at| !is_in_escape(*at) && !is_in_character(*at));
-        // The errors for etcd have plain spaces, and a header must not end with one.
+        // Errors for etcd do not escape spaces. A header value must not end with a space (RFC 9113, 8.2.1).
         let start = bytes[..end.unwrap_or(0)].trim_ascii_end();
         *text = HeaderValue::from_bytes(start).expect("the start of a header is valid");
     }

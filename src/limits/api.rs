@@ -6,8 +6,8 @@ use super::REQUEST_BYTES_MAX;
 
 /// The maximum number of open streams and unary calls of one client connection. Above it they wait at the client.
 pub const CONNECTION_STREAMS_MAX: u32 = 4 * 1024;
-/// The maximum number of open gRPC streams of all clients of a node. A connection gets a new stream only while it has
-/// fewer streams than the node has left. Unary calls do not count.
+/// The maximum number of open gRPC streams of all clients of a node. Unary calls do not count. Refusals begin earlier:
+/// with room for 100 more streams, a connection that has 100 gets no new one.
 pub const NODE_STREAMS_MAX: usize = 64 * 1024;
 /// Each connection may have this many gRPC streams, even if the node then exceeds [`NODE_STREAMS_MAX`].
 pub const CONNECTION_STREAMS_RESERVED: usize = 8;
@@ -76,12 +76,14 @@ pub const CONNECTION_LARGE_REPLIES_MAX: usize = 32;
 pub const UNREAD_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The unread replies of a connection count in whole steps of this size. A connection with less is never closed.
 pub const UNREAD_STEP_BYTES: usize = 16 * 1024;
-/// Older unread replies count with this age. Otherwise small old ones would outweigh those of a greedy client.
+/// A connection whose unread replies have this age counts as hung. The age grows no further; otherwise small old
+/// replies would outweigh those of a greedy client.
 pub const UNREAD_AGE_MAX: Duration = Duration::from_secs(10);
 /// The approximate memory that the transport needs for one part of a response body, without its bytes.
-pub const PART_COST_BYTES: usize = 400;
-/// The first part also counts for its call. The smallest reply of gRPC keeps a buffer of this size alive.
-pub const FIRST_PART_COST_BYTES: usize = 8 * 1024;
+pub const RESPONSE_PART_COST_BYTES: usize = 400;
+/// The approximate memory of a call, which counts with the first part of its response. The smallest reply of gRPC keeps
+/// a buffer of this size alive.
+pub const CALL_COST_BYTES: usize = 8 * 1024;
 /// The approximate memory of a reply that waits in a stream of Kahuna or etcd. These replies are all small.
 pub const STREAM_REPLY_COST_BYTES: usize = 1024;
 /// The text of a gRPC error is cut after this many encoded bytes. It is sent in a header, and does not count as unread.

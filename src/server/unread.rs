@@ -6,8 +6,11 @@
 //!
 //! The port closes the connection with the greatest product of size and age of its unread replies. By size alone, many
 //! hung clients could fill the port, and each burst of a healthy client would then close its connection. By age alone,
-//! one greedy client would close the connections of all slow ones. The age stops at [`UNREAD_AGE_MAX`], so very many
-//! small connections could still fill the port. If those of that age use over half of the limit, one of them is closed.
+//! one greedy client would close the connections of all slow ones.
+//!
+//! A connection counts as hung when its replies reach [`UNREAD_AGE_MAX`], even if its client reads slowly. If the port
+//! is full and hung connections use over half of the limit, the port closes the largest hung connection first.
+//! Otherwise a thousand small ones could keep the port full for ever.
 //!
 //! `api/response.rs` counts the bodies of all responses. A protocol with a long queue of replies must also count that
 //! queue, as `api/grpc/pipeline.rs` and `api/streams.rs` do. The port for peers has only the limits of each stream.
@@ -250,10 +253,15 @@ mod tests {
         updates.extend([(60, 0, 5), (61, 0, 20)]);
         let closed = closed_after(&updates);
         assert_eq!((closed.len(), closed.contains(&0)), (10, false));
+
+        // A greedy client closes hung ones only until they use half of the limit.
+        updates.push((62, 0, 100));
+        let closed = closed_after(&updates);
+        assert_eq!((closed.len(), closed.contains(&0)), (40 + 1, true));
     }
 
     #[test]
-    fn a_greedy_client_loses_only_its_own_connection() {
+    fn a_greedy_client_is_closed_before_one_small_hung_client() {
         assert_eq!(
             closed_after(&[(0, 0, 1), (900, 1, 50), (901, 1, 100), (902, 1, 150)]),
             [1]

@@ -21,7 +21,7 @@ enum Panel {
 use Panel::{Lines, Number, Problem, Rate, Row, Times};
 
 #[rustfmt::skip]
-const PANELS: [(&str, Panel); 36] = [
+const PANELS: [(&str, Panel); 37] = [
     ("Nodes down", Problem("sum(1 - up{@})")),
     ("Partitions without a leader", Problem("max(kapu_leaderless_partitions{@})")),
     ("Partitions that lack a replica", Problem("min(kapu_degraded_partitions{@})")),
@@ -56,6 +56,7 @@ const PANELS: [(&str, Panel); 36] = [
     ("Written to the disk", Rate("Bps", "instance", "kapu_disk_written_bytes_total{@}")),
     ("Connections and files", Lines("short", "instance", "process_open_fds{@}")),
     ("Open gRPC streams", Lines("short", "instance", "kapu_open_streams{@}")),
+    ("Refused gRPC streams", Rate("ops", "instance", "kapu_refused_streams_total{@}")),
     ("Unread replies", Lines("bytes", "instance", "kapu_unread_bytes{@}")),
     ("Disconnects for unread replies", Rate("ops", "instance", "kapu_unread_disconnects_total{@}")),
 ];
