@@ -22,7 +22,8 @@ use crate::warning::RareWarning;
 #[derive(Default)]
 pub(super) struct StreamsOfPort {
     counts: Mutex<Counts>,
-    warning: RareWarning,
+    half_full: RareWarning,
+    refusals: RareWarning,
 }
 
 #[derive(Default)]
@@ -43,23 +44,24 @@ pub struct OpenStream {
 /// The refusal of a new stream.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "too many open gRPC streams: this connection has {of_connection}, and the node has only {left} of \
-     {NODE_STREAMS_MAX} left for all clients. Close unused streams, or use another node"
+    "this node is at or near its limit of {NODE_STREAMS_MAX} open gRPC streams, and this connection has \
+     {of_connection}. Close unused streams, or use another node"
 )]
 pub struct TooManyStreams {
     of_connection: usize,
-    left: usize,
 }
 
 impl StreamsOfPort {
     pub fn open_stream(self: &Arc<Self>, client: SocketAddr) -> Result<OpenStream, TooManyStreams> {
         let mut counts = self.counts();
         let added = counts.add(client);
-        // The alert `KapuManyStreams` has the same threshold, and refers to this warning.
-        if counts.open > NODE_STREAMS_MAX / 2 {
-            // The text is built only if it is logged.
-            let text = fmt::from_fn(|f| counts.write_warning(f));
-            self.warning.warn(&SystemClock, format_args!("{text}"));
+        // The text is built only if it is logged. The alerts about streams refer to it, and use the same threshold.
+        let text = fmt::from_fn(|f| counts.write_warning(f));
+        if added.is_err() {
+            self.refusals
+                .warn(&SystemClock, format_args!("refusing a new stream of {client}: {text}"));
+        } else if counts.open > NODE_STREAMS_MAX / 2 {
+            self.half_full.warn(&SystemClock, format_args!("{text}"));
         }
         added.map(|()| OpenStream {
             port: Arc::clone(self),
@@ -78,10 +80,7 @@ impl Counts {
         let left = NODE_STREAMS_MAX.saturating_sub(self.open);
         if *own >= left.max(CONNECTION_STREAMS_RESERVED) {
             self.refused += 1;
-            return Err(TooManyStreams {
-                of_connection: *own,
-                left,
-            });
+            return Err(TooManyStreams { of_connection: *own });
         }
         *own += 1;
         self.open += 1;

@@ -43,6 +43,7 @@ CASES = {
     "LockMemoryAlmostFull": (6, {"kapu_state_bytes": (70, 90), "kapu_state_max_bytes": (100, 100)}),
     "ManyConnections": (6, {"process_open_fds": (50000, 60000), "process_max_fds": (10**6, 10**6), "kapu_ready": (1, 1)}),
     "ManyStreams": (6, {"kapu_open_streams": (40, 60), "kapu_max_streams": (100, 100)}),
+    "StreamsRefused": (3, {"kapu_refused_streams_total": (9, "0+1")}),
     "UnreadReplies": (3, {"kapu_unread_disconnects_total": (9, "0+1")}),
     "CertificateEndsSoon": (
         6,

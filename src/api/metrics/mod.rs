@@ -335,7 +335,7 @@ fn add_port(out: &mut Registry, usage: &PortUsage) {
     );
     out.register(
         "kapu_max_streams",
-        "Limit for open gRPC streams",
+        "Limit for open gRPC streams; the first few of each connection may exceed it",
         gauge(limits::NODE_STREAMS_MAX),
     );
     out.register(

@@ -155,14 +155,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Clients keep {{ $value }} gRPC streams open on {{ $labels.instance }}, more than half of its limit."
-          description: "Near the limit, new streams are refused, and leases of etcd may end. Search its log for `open gRPC streams`: the line names the host with the most."
+          description: "Near the limit, new streams are refused. Search the node's log for `open gRPC streams`: the line names the host with the most."
+
+      - alert: KapuStreamsRefused
+        expr: increase(kapu_refused_streams_total[10m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has refused gRPC streams, because too many were open."
+          description: "etcd clients may fail to renew their leases, and lose their locks. Search the node's log for `open gRPC streams`: the line names the host with the most."
 
       - alert: KapuUnreadReplies
         expr: increase(kapu_unread_disconnects_total[10m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has disconnected clients that did not read their replies in time."
-          description: "Search its log for `unread replies`. Check whether the named client hangs, or sends requests faster than it reads."
+          description: "Search the node's log for `unread replies`. Check whether the named client hangs, or sends requests faster than it reads."
 
       - alert: KapuCertificateEndsSoon
         expr: kapu_certificate_expiry_timestamp_seconds - time() < 3 * 86400 and on (job, instance) kapu_node_warning{topic="certificate_ends"} == 1
