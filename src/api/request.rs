@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use http::{Request, Version};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
@@ -57,14 +56,21 @@ impl HttpBody for RequestBody {
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
-        // A node that stops closes the connection anyway, and would wait for this task.
         if let Some(port) = &self.port
             && !self.body.is_end_stream()
             && port.running.has_changed().is_ok()
         {
-            let timeout = SystemClock.sleep(limits::ENDED_CALL_READ_TIME_MAX);
-            let frames = std::mem::take(&mut self.body).into_data_stream().take_until(timeout);
-            let discard = frames.try_for_each(async |_| Ok(())).map(drop);
+            let (mut body, mut running) = (std::mem::take(&mut self.body), port.running.clone());
+            let discard = async move {
+                let read = async { while let Some(Ok(_)) = body.frame().await {} };
+                tokio::select! {
+                    biased;
+                    // A node that stops closes the connection anyway, and would wait for this task.
+                    _ = running.changed() => {}
+                    () = SystemClock.sleep(limits::ENDED_CALL_READ_TIME_MAX) => {}
+                    () = read => {}
+                }
+            };
             port.options.spawn.spawn("rest of a request", Box::pin(discard));
         }
     }

@@ -74,24 +74,25 @@ async fn the_late_requests_of_a_refused_call_are_read_for_a_limited_time() {
 
 /// Symptom: a stream that failed during a burst of keep-alives closed its connection.
 #[tokio::test(start_paused = true)]
-async fn the_late_requests_of_a_failed_stream_are_read_unless_the_node_stops() {
-    for is_running in [true, false] {
-        let ((double, _asked), (stop, running)) = (mpsc::unbounded_channel(), watch::channel(()));
-        let port = all_routes(Double::new(double), Security::default(), running);
-        let (late, frames) = mpsc::channel::<Result<&str, Status>>(1);
-        let body = Body::new(axum::body::Body::from_stream(ReceiverStream::new(frames)));
-        let response = send(
-            &port,
-            &ConnectionState::default(),
-            "/etcdserverpb.Lease/LeaseKeepAlive",
-            body,
-        )
-        .await;
-        late.send(Ok("no message")).await.unwrap();
-        let _stop = is_running.then_some(stop);
-        response.into_body().collect().await.unwrap();
-        for _ in 0..3 {
-            assert_eq!(late.send(Ok("request")).await.is_ok(), is_running);
-        }
+async fn the_late_requests_of_a_failed_stream_are_read_until_the_node_stops() {
+    let ((double, _asked), (stop, running)) = (mpsc::unbounded_channel(), watch::channel(()));
+    let port = all_routes(Double::new(double), Security::default(), running);
+    let (late, frames) = mpsc::channel::<Result<&str, Status>>(1);
+    let body = Body::new(axum::body::Body::from_stream(ReceiverStream::new(frames)));
+    let response = send(
+        &port,
+        &ConnectionState::default(),
+        "/etcdserverpb.Lease/LeaseKeepAlive",
+        body,
+    )
+    .await;
+    late.send(Ok("no message")).await.unwrap();
+    response.into_body().collect().await.unwrap();
+    for _ in 0..3 {
+        late.send(Ok("request")).await.unwrap();
     }
+    drop(stop);
+    // The channel has room for one.
+    let _ = late.send(Ok("request")).await;
+    assert!(late.send(Ok("request")).await.is_err());
 }
