@@ -17,8 +17,9 @@ pub const CONNECTION_WAITERS_MAX: usize = CONNECTION_STREAMS_MAX as usize / 4 * 
 /// The flow control window of a client's stream: the maximum size of requests that the node has not read yet.
 ///
 /// The HTTP/2 library closes a connection with too many small unread frames: each frame costs 256 bytes minus its
-/// length, and the total may be half of the connection's window. With this window one stream can never reach that
-/// limit, even if the node is overloaded. Several streams that are not read can.
+/// length, and the total may be half of the connection's window. With this window, one pipeline never reaches that
+/// limit, even if the node is overloaded. A burst on several streams can. So can one stream of frames below 8 bytes,
+/// such as etcd's keep-alives for lease ids below 128.
 pub const CLIENT_STREAM_WINDOW_BYTES: u32 = 64 * 1024;
 /// How long a node reads and discards the rest of a call that it has refused or ended. It must exceed a round trip.
 pub const ENDED_CALL_READ_TIME_MAX: Duration = Duration::from_secs(1);

@@ -22,7 +22,7 @@ const _: () = {
     assert!(PEER_CONNECTIONS_MAX > NODES_MAX * 2 + 64);
     assert!(RESOURCE_BYTES_MAX + OWNER_BYTES_MAX + INFO_BYTES_MAX + 256 <= REQUEST_BYTES_MAX);
     assert!(REQUEST_BYTES_MAX <= COMMAND_BYTES_MAX);
-    // The smallest request has more than 12 bytes on the wire.
+    // The smallest request of a pipeline has more than 12 bytes on the wire.
     assert!(CLIENT_STREAM_WINDOW_BYTES / 12 * 256 <= CLIENT_CONNECTION_WINDOW_BYTES / 2);
     assert!(REQUEST_BYTES_MAX as u64 <= CLIENT_STREAM_WINDOW_BYTES as u64);
     assert!(COMMAND_BYTES_MAX <= ENTRY_COMMAND_BYTES_MAX);
