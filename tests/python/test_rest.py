@@ -405,7 +405,7 @@ def test_pages_list_more_than_1000_locks_in_order(follower, name):
 
 
 def test_the_size_of_a_page_counts_the_escapes_of_json(follower, name):
-    """Symptom: a page with control characters had 3 MiB."""
+    """Symptom: a page with control characters exceeded its limit."""
     for number in range(30):
         success(lock(follower, f"{name}/{number}", "a", info="\x01" * 4096))
     first = follower.get("/v1/locks", prefix=name)

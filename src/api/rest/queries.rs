@@ -4,6 +4,7 @@ use axum::extract::Extension;
 use axum::response::Response;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use serde::{Deserialize, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
 use utoipa::{IntoParams, ToSchema};
 
 use super::extract::Params;
@@ -107,7 +108,8 @@ pub struct List {
 #[derive(Serialize, ToSchema)]
 pub struct Page {
     /// Up to `limit`, ordered by the names of their locks. Fewer if they are large.
-    items: Vec<Item>,
+    #[schema(value_type = Vec<Item>)]
+    items: Vec<Box<RawValue>>,
     /// If there may be more items: the value of `after` for the next page.
     next: Option<String>,
 }
@@ -148,12 +150,11 @@ pub async fn list(Extension(entrance): Node, Params(params): Params<List>) -> Re
             permits: listed.permits.0,
             holder: listed.holder.into(),
         };
-        bytes += serde_json::to_vec(&item)
-            .expect("an item has only texts and numbers")
-            .len();
+        let json = to_raw_value(&item).expect("an item has only texts and numbers");
+        bytes += json.get().len();
         let is_full = items.len() + 1 == limit || bytes >= PAGE_BYTES_MAX;
         next = is_full.then(|| encode_after(&item));
-        items.push(item);
+        items.push(json);
     }
     Ok(Json(Page { items, next }))
 }
