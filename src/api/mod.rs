@@ -78,6 +78,8 @@ pub struct Options {
     pub findings: watch::Receiver<Findings>,
     /// Whether gRPC reflection describes the services.
     pub reflection: bool,
+    /// The limit for the open gRPC streams of all clients. See [`limits::STREAMS_MAX_DEFAULT`].
+    pub streams_max: usize,
     /// Serves `/metrics`, unless that is disabled.
     pub exporter: Option<Arc<Exporter>>,
     /// Starts the tasks that clean up after clients.
@@ -112,6 +114,7 @@ impl Listener {
         ));
         let forwarder = Forwarder::new(node.clone(), peers.clone(), clock, spawn);
         let places = Arc::new(Semaphore::new(limits::PLACES_KEPT_MAX));
+        let bounds = bounds(&options, security);
         let routes = |stopped| {
             let routes = routes(&options);
             let port = Port::for_clients(Arc::new(forwarder), security.clone(), options, &places, stopped);
@@ -119,7 +122,7 @@ impl Listener {
             network.serve_forwarded(Arc::new(port.for_peers(Arc::new(node)).guard(forwarded_routes())));
             port.guard(routes)
         };
-        self.serve_routes(security, routes, stop).await;
+        self.serve_routes(bounds, routes, stop).await;
         // Waits until all waiters have left their lines, and so have returned their permits. Leaving may need the next
         // leader of the partition, so this takes as long as a hand-over.
         let all = u32::try_from(limits::PLACES_KEPT_MAX).expect("the limit is small");
@@ -132,7 +135,7 @@ impl Listener {
 
     async fn serve_routes(
         self,
-        security: &Security,
+        bounds: Bounds,
         routes: impl FnOnce(watch::Receiver<()>) -> Guarded,
         stop: BoxFuture<'static, ()>,
     ) {
@@ -143,8 +146,14 @@ impl Listener {
             .initial_connection_window_size(limits::CLIENT_CONNECTION_WINDOW_BYTES)
             .http2_keepalive_interval(Some(KEEP_ALIVE))
             .http2_keepalive_timeout(Some(KEEP_ALIVE));
-        let bounds = Bounds::for_clients(limits::client_connections(server::descriptors_max()), security);
         server::serve(builder, self.0, bounds, routes, stop).await;
+    }
+}
+
+fn bounds(options: &Options, security: &Security) -> Bounds {
+    Bounds {
+        streams_max: options.streams_max,
+        ..Bounds::for_clients(limits::client_connections(server::descriptors_max()), security)
     }
 }
 

@@ -31,7 +31,7 @@ use crate::trace::{self, Trace, Traced};
 use crate::types::NodeId;
 use crate::warning::RareWarning;
 
-/// The gRPC calls that count towards [`limits::NODE_STREAMS_MAX`]. A test compares them with the descriptors.
+/// The gRPC calls that count towards `--streams-max`. A test compares them with the descriptors.
 const STREAM_PATHS: [&str; 7] = [
     "/kapu.v1.LockService/Pipeline",
     "/Locker/BatchClientLockRequests",

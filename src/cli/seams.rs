@@ -100,6 +100,7 @@ pub async fn serve_clients(
 ) -> Result<BoxFuture<'static, ()>, Failure> {
     let options = api::Options {
         reflection: config.reflection,
+        streams_max: config.streams_max,
         exporter: api::Exporter::new(node.node(), &config.data_dir, network.security.credentials.tls.clone()),
         findings,
         open_probes: config.security.open_probes,

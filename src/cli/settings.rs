@@ -108,6 +108,10 @@ pub struct Settings {
     /// The maximum number of clients that watch the locks of a partition [default: 4096]
     #[arg(long, env = "KAPU_WATCHERS_MAX", value_name = "N")]
     pub watchers_max: Option<usize>,
+    /// The maximum number of open gRPC streams of all clients of this node; each takes 16 to 100 KiB. One connection
+    /// gets at most half of them, and always gets 8 [default: 65536]
+    #[arg(long, env = "KAPU_STREAMS_MAX", value_name = "N")]
+    pub streams_max: Option<NonZeroUsize>,
     /// The maximum number of locks of a session, or of a lease of etcd, in one partition: 1 to 4096 [default: 4096]
     #[arg(long, env = "KAPU_SESSION_LOCKS_MAX", value_name = "N")]
     pub session_locks_max: Option<usize>,
@@ -189,6 +193,8 @@ pub struct ServeConfig {
     pub threads: usize,
     /// Whether gRPC reflection is served.
     pub reflection: bool,
+    /// The limit for the open gRPC streams of all clients.
+    pub streams_max: usize,
     /// Which of these settings were given. Missing ones come from the data directory, if it belongs to a cluster.
     pub given: Given,
     /// Smaller fencing tokens are not granted.
@@ -271,6 +277,7 @@ impl Settings {
             owner_locks_max: self.owner_locks_max.or(other.owner_locks_max),
             lock_waiters_max: self.lock_waiters_max.or(other.lock_waiters_max),
             watchers_max: self.watchers_max.or(other.watchers_max),
+            streams_max: self.streams_max.or(other.streams_max),
             session_locks_max: self.session_locks_max.or(other.session_locks_max),
             permits_max: self.permits_max.or(other.permits_max),
             info_bytes_max: self.info_bytes_max.or(other.info_bytes_max),
@@ -358,6 +365,7 @@ impl Settings {
             data_dir: self.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into()),
             threads,
             reflection: self.reflection.unwrap_or(true),
+            streams_max: self.streams_max.map_or(limits::STREAMS_MAX_DEFAULT, NonZeroUsize::get),
             peer_protocol: self.peer_protocol.unwrap_or_default(),
             security,
             discovery,

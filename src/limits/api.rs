@@ -6,10 +6,10 @@ use super::REQUEST_BYTES_MAX;
 
 /// The maximum number of open streams and unary calls of one client connection. Above it they wait at the client.
 pub const CONNECTION_STREAMS_MAX: u32 = 4 * 1024;
-/// The maximum number of open gRPC streams of all clients of a node. Unary calls do not count. Refusals begin earlier:
-/// with room for 100 more streams, a connection that has 100 gets no new one.
-pub const NODE_STREAMS_MAX: usize = 64 * 1024;
-/// Each connection may have this many gRPC streams, even if the node then exceeds [`NODE_STREAMS_MAX`].
+/// The default of the maximum number of open gRPC streams of all clients of a node. Unary calls do not count. Refusals
+/// begin earlier: with room for 100 more streams, a connection that has 100 gets no new one.
+pub const STREAMS_MAX_DEFAULT: usize = 64 * 1024;
+/// Each connection may have this many gRPC streams, even if the node then exceeds `--streams-max`.
 pub const CONNECTION_STREAMS_RESERVED: usize = 8;
 /// The maximum number of etcd's calls that wait on one connection: `Lock`, `Campaign` and `Observe`. Above it they are
 /// refused, so that the calls which renew and free the locks still get a stream.

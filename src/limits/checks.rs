@@ -11,7 +11,7 @@ const _: () = {
     let streams = CONNECTION_STREAMS_MAX as usize + CONNECTION_STREAM_REQUESTS_MAX + CONNECTION_LEASE_REQUESTS_MAX;
     assert!(streams + 2 * PIPELINE_REQUESTS_MAX <= FORWARDED_REQUESTS_MAX);
     // A few connections that leak streams do not limit the others.
-    assert!(CONNECTION_STREAMS_MAX as usize * 8 <= NODE_STREAMS_MAX);
+    assert!(CONNECTION_STREAMS_MAX as usize * 8 <= STREAMS_MAX_DEFAULT);
     // One large reply fits, and so do the replies to the requests in progress of a pipeline, without its waiters and
     // watches. The factor is a margin for the overhead in memory.
     assert!(PIPELINE_REQUESTS_MAX * REPLY_BYTES_MAX * 2 <= UNREAD_BYTES_MAX);

@@ -37,6 +37,8 @@ pub fn descriptors_max() -> usize {
 pub struct Bounds {
     /// The maximum number of open connections.
     pub connections_max: usize,
+    /// The limit for the open gRPC streams of all clients. Those of peers do not count.
+    pub streams_max: usize,
     /// The time that a connection has to start.
     pub start_max: Duration,
     /// Whether this is the port for peers. With TLS, it accepts only the certificates of nodes.
@@ -50,6 +52,7 @@ impl Bounds {
     pub fn for_clients(connections_max: usize, security: &Security) -> Self {
         Self {
             connections_max,
+            streams_max: limits::STREAMS_MAX_DEFAULT,
             start_max: match security.credentials.tls {
                 Some(_) => limits::CLIENT_HANDSHAKE_TIMEOUT,
                 None => Duration::from_millis(limits::CONNECTION_START_MS),
@@ -73,7 +76,7 @@ impl Bounds {
 pub async fn accept(listener: TcpListener, bounds: Bounds, accepted: mpsc::Sender<io::Result<Connection>>) {
     let (max, reports) = (bounds.connections_max, RareWarning::default());
     let (mut slots, handshakes) = (Slots::new(max), Arc::new(Handshakes::new(&bounds)));
-    let port = (!bounds.is_for_peers).then(PortLimits::default);
+    let port = (!bounds.is_for_peers).then(|| PortLimits::new(bounds.streams_max));
     loop {
         let (socket, from) = match listener.accept().await {
             Ok(connection) => connection,

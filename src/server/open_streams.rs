@@ -10,16 +10,14 @@
 //! An open stream is never closed for this limit, because it may renew a lease.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::clock::SystemClock;
-use crate::limits::{CONNECTION_STREAMS_RESERVED, NODE_STREAMS_MAX};
+use crate::limits::CONNECTION_STREAMS_RESERVED;
 use crate::warning::RareWarning;
 
 /// The streams of all connections of a port.
-#[derive(Default)]
 pub(super) struct StreamsOfPort {
     counts: Mutex<Counts>,
     half_full: RareWarning,
@@ -32,6 +30,7 @@ pub(super) struct Counts {
     by_connection: BTreeMap<SocketAddr, usize>,
     /// The sum of `by_connection`.
     pub open: usize,
+    pub max: usize,
     pub refused: u64,
 }
 
@@ -44,24 +43,40 @@ pub struct OpenStream {
 /// The refusal of a new stream.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "this node is at or near its limit of {NODE_STREAMS_MAX} open gRPC streams, and this connection has \
-     {of_connection}. Close unused streams, or use another node"
+    "this node is at or near its limit of {max} open gRPC streams, and this connection has {of_connection}. Close \
+     unused streams, use another node, or raise --streams-max"
 )]
 pub struct TooManyStreams {
+    max: usize,
     of_connection: usize,
 }
 
 impl StreamsOfPort {
+    pub fn new(max: usize) -> Arc<Self> {
+        Arc::new(Self {
+            counts: Mutex::new(Counts {
+                max,
+                ..Counts::default()
+            }),
+            half_full: RareWarning::default(),
+            refusals: RareWarning::default(),
+        })
+    }
+
     pub fn open_stream(self: &Arc<Self>, client: SocketAddr) -> Result<OpenStream, TooManyStreams> {
         let mut counts = self.counts();
         let added = counts.add(client);
-        // The text is built only if it is logged. The alerts about streams refer to it, and use the same threshold.
-        let text = fmt::from_fn(|f| counts.write_warning(f));
-        if added.is_err() {
-            self.refusals
-                .warn(&SystemClock, format_args!("refusing a new stream of {client}: {text}"));
-        } else if counts.open > NODE_STREAMS_MAX / 2 {
-            self.half_full.warn(&SystemClock, format_args!("{text}"));
+        // The alerts about streams refer to these warnings, and use the same threshold.
+        let warning = match added {
+            Err(_) if self.refusals.take_turn(&SystemClock) => {
+                Some(format!("refusing a new stream of {client}: {}", counts.warning()))
+            }
+            Ok(()) if counts.open > counts.max / 2 && self.half_full.take_turn(&SystemClock) => Some(counts.warning()),
+            _ => None,
+        };
+        drop(counts);
+        if let Some(warning) = warning {
+            tracing::warn!("{warning}");
         }
         added.map(|()| OpenStream {
             port: Arc::clone(self),
@@ -77,10 +92,13 @@ impl StreamsOfPort {
 impl Counts {
     fn add(&mut self, client: SocketAddr) -> Result<(), TooManyStreams> {
         let own = self.by_connection.entry(client).or_default();
-        let left = NODE_STREAMS_MAX.saturating_sub(self.open);
+        let left = self.max.saturating_sub(self.open);
         if *own >= left.max(CONNECTION_STREAMS_RESERVED) {
             self.refused += 1;
-            return Err(TooManyStreams { of_connection: *own });
+            return Err(TooManyStreams {
+                max: self.max,
+                of_connection: *own,
+            });
         }
         *own += 1;
         self.open += 1;
@@ -96,7 +114,7 @@ impl Counts {
     }
 
     /// Names a host, because a program may also leak connections that have a few streams each.
-    fn write_warning(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn warning(&self) -> String {
         let mut by_host = BTreeMap::<_, usize>::new();
         for (client, count) in &self.by_connection {
             *by_host.entry(client.ip()).or_default() += count;
@@ -105,11 +123,10 @@ impl Counts {
             .into_iter()
             .max_by_key(|(_, count)| *count)
             .expect("a stream is open");
-        write!(
-            f,
-            "clients have {} open gRPC streams, and the limit is {NODE_STREAMS_MAX}. The host {host} has the most: \
-             {count}. Check whether its programs close their streams",
-            self.open
+        format!(
+            "clients have {} open gRPC streams, and --streams-max is {}. The host {host} has the most: {count}. Check \
+             whether its programs close their streams",
+            self.open, self.max
         )
     }
 }
@@ -126,19 +143,21 @@ mod tests {
 
     use super::*;
 
+    const MAX: usize = 4096;
+
     fn open(port: &Arc<StreamsOfPort>, client: u16) -> Option<OpenStream> {
         port.open_stream(([127, 0, 0, 1], client).into()).ok()
     }
 
     #[test]
     fn clients_that_leak_at_the_same_rate_leave_room_for_others() {
-        let port = Arc::default();
-        let attempts = (1..32).cycle().take(2 * NODE_STREAMS_MAX);
+        let port = StreamsOfPort::new(MAX);
+        let attempts = (1..32).cycle().take(2 * MAX);
         let leaked = Vec::from_iter(attempts.filter_map(|client| open(&port, client)));
-        assert_eq!(leaked.len(), NODE_STREAMS_MAX / 32 * 31);
+        assert_eq!(leaked.len(), MAX / 32 * 31);
 
         let healthy = Vec::from_iter(from_fn(|| open(&port, 32)));
-        assert_eq!(healthy.len(), NODE_STREAMS_MAX / 64);
+        assert_eq!(healthy.len(), MAX / 64);
         drop((leaked, healthy));
         let counts = port.counts();
         assert_eq!((counts.open, counts.by_connection.len()), (0, 0));
@@ -147,10 +166,10 @@ mod tests {
     /// Symptom: the log named a healthy client that was refused, and none of those that had filled the node.
     #[test]
     fn the_warning_names_the_host_with_the_most_streams() {
-        let port = Arc::default();
+        let port = StreamsOfPort::new(MAX);
         let _leaked = [1, 2, 3].map(|client| open(&port, client));
         let _healthy = [(); 2].map(|()| port.open_stream(([127, 0, 0, 2], 1).into()));
-        let text = fmt::from_fn(|f| port.counts().write_warning(f)).to_string();
+        let text = port.counts().warning();
         assert!(text.contains("127.0.0.1 has the most: 3."), "{text}");
     }
 }

@@ -8,10 +8,10 @@ use super::open_streams::{OpenStream, StreamsOfPort, TooManyStreams};
 use super::unread::{UnreadOfConnection, UnreadOfPort};
 
 /// Cheap to clone.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct PortLimits {
     unread: Arc<UnreadOfPort>,
-    pub streams: Arc<StreamsOfPort>,
+    streams: Arc<StreamsOfPort>,
 }
 
 /// Counts one connection towards the limits of its port.
@@ -25,6 +25,7 @@ pub(super) struct ConnectionLimits {
 #[derive(Default)]
 pub struct PortUsage {
     pub open_streams: usize,
+    pub streams_max: usize,
     pub refused_streams: u64,
     pub unread_bytes: usize,
     /// The connections that were closed for their unread replies.
@@ -32,6 +33,13 @@ pub struct PortUsage {
 }
 
 impl PortLimits {
+    pub fn new(streams_max: usize) -> Self {
+        Self {
+            unread: Arc::default(),
+            streams: StreamsOfPort::new(streams_max),
+        }
+    }
+
     pub fn add_connection(&self, client: SocketAddr) -> ConnectionLimits {
         let (port, unread) = (self.clone(), self.unread.add_connection(client));
         ConnectionLimits { port, client, unread }
@@ -47,6 +55,7 @@ impl ConnectionLimits {
         let (unread_bytes, streams) = (self.port.unread.bytes(), self.port.streams.counts());
         PortUsage {
             open_streams: streams.open,
+            streams_max: streams.max,
             refused_streams: streams.refused,
             unread_bytes,
             unread_disconnects: self.port.unread.disconnects.load(Relaxed),

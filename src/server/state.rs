@@ -123,7 +123,7 @@ impl ConnectionState {
         UnreadBytes::new(self.0.limits.as_ref().map(|limits| Arc::clone(&limits.unread)))
     }
 
-    /// Counts a gRPC stream towards [`limits::NODE_STREAMS_MAX`]. `None` for a peer, whose streams do not count.
+    /// Counts a gRPC stream towards `--streams-max`. `None` for a peer, whose streams do not count.
     pub fn open_stream(&self) -> Result<Option<OpenStream>, TooManyStreams> {
         self.0.limits.as_ref().map(ConnectionLimits::open_stream).transpose()
     }

@@ -105,16 +105,15 @@ fn the_usage_of_a_port_shows_unread_replies_and_the_connections_closed_for_them(
 }
 
 impl ConnectionState {
-    /// A new connection at a port whose other clients have all streams.
+    /// A new connection at a port that has no room for streams.
     pub(crate) fn at_port_full_of_streams() -> Self {
-        let port = port_limits::PortLimits::default();
-        port.streams.counts().open = limits::NODE_STREAMS_MAX;
+        let port = port_limits::PortLimits::new(0);
         Self::new(Some(port.add_connection(([127, 0, 0, 1], 1).into())))
     }
 
     /// A connection that is closed after this many more unread bytes, and the counter of its earlier ones.
     pub(crate) fn with_room_for_unread(bytes: usize) -> (Self, UnreadBytes) {
-        let port = port_limits::PortLimits::default();
+        let port = port_limits::PortLimits::new(limits::STREAMS_MAX_DEFAULT);
         let connection = Self::new(Some(port.add_connection(([127, 0, 0, 1], 1).into())));
         let mut earlier = connection.new_reply_counter();
         earlier.add(limits::UNREAD_BYTES_MAX + limits::UNREAD_STEP_BYTES - bytes);

@@ -5,6 +5,7 @@ import os
 import re
 import subprocess
 
+import grpc
 import pytest
 import requests
 from grpc_health.v1 import health_pb2, health_pb2_grpc
@@ -75,6 +76,24 @@ def test_a_stream_counts_until_it_is_cancelled_or_its_connection_ends(own):
         streams[0].cancel()
         poll(lambda: scrape(node)["kapu_open_streams"] == 2)
     poll(lambda: scrape(node)["kapu_open_streams"] == 0)
+
+
+def test_streams_above_the_configured_limit_are_refused_counted_and_logged_once(tmp_path):
+    with Cluster(tmp_path, ["--streams-max", "19"]) as cluster, cluster.nodes[0].channel() as channel:
+        node, streams = cluster.nodes[0], []
+
+        def open_stream():
+            streams.append(health_pb2_grpc.HealthStub(channel).Watch(health_pb2.HealthCheckRequest()))
+            next(streams[-1])
+
+        for _ in range(10):
+            open_stream()
+        for _ in range(2):
+            with pytest.raises(grpc.RpcError, match="limit of 19 .* --streams-max"):
+                open_stream()
+        assert [scrape(node)[name] for name in ("kapu_max_streams", "kapu_refused_streams_total")] == [19, 2]
+        log = poll(node.log.read_text, lambda log: "refusing a new stream" in log)
+        assert log.count("127.0.0.1 has the most: 10.") == 2, "one for more than half, one for the refusals"
 
 
 def test_the_dashboard_and_the_alerts_use_what_a_node_exports(own):

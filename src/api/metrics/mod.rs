@@ -21,7 +21,6 @@ use prometheus_client::registry::Registry;
 
 use super::Entrance;
 use super::large_replies::LargeReply;
-use crate::limits;
 use crate::metrics::Metrics;
 use crate::node::NodeHandle;
 use crate::raft::Role;
@@ -336,7 +335,7 @@ fn add_port(out: &mut Registry, usage: &PortUsage) {
     out.register(
         "kapu_max_streams",
         "Limit for open gRPC streams; the first few of each connection may exceed it",
-        gauge(limits::NODE_STREAMS_MAX),
+        gauge(usage.streams_max),
     );
     out.register(
         "kapu_refused_streams",

@@ -160,6 +160,7 @@ fn options() -> Options {
         any_host: true,
         findings: watch::channel(Findings::default()).1,
         reflection: true,
+        streams_max: limits::STREAMS_MAX_DEFAULT,
         exporter: None,
         spawn: Arc::new(TokioSpawn),
         seed: 1,
@@ -190,7 +191,7 @@ async fn start_with(partitions: u32) -> Served {
     let all = move |running| all_routes(backend, Security::default(), running);
     let task = async move {
         listener
-            .serve_routes(&Security::default(), all, Box::pin(stopped))
+            .serve_routes(bounds(&options(), &Security::default()), all, Box::pin(stopped))
             .await;
         let _ = end.send(());
     };
