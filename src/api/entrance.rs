@@ -19,7 +19,7 @@ use super::telemetry::Telemetry;
 use crate::admin::{AdminCaller, AdminReply, AdminRequest};
 use crate::client::proxy::Proxy;
 use crate::client::{CallOptions, Caller, Client, ClientEnv, ClientError};
-use crate::clock::{BoxFuture, SystemClock};
+use crate::clock::{BoxFuture, Clock};
 use crate::config::CLIENT_ADDRESS_DEFAULT;
 use crate::error::{AdminError, CallError, Denied, NotLeader, RequestError};
 use crate::lock::{Command, ForcedRelease, HoldId, Outcome, Request};
@@ -90,7 +90,7 @@ impl Entrance {
         let port = &*self.port;
         let env = ClientEnv {
             caller: Arc::new(OwnNode(self.clone())),
-            clock: Arc::new(SystemClock),
+            clock: Arc::clone(&self.port.options.clock),
             spawn: Arc::clone(&port.options.spawn),
             seed: port
                 .options
@@ -153,6 +153,10 @@ impl Entrance {
 
     pub fn cluster(&self) -> Option<ClusterId> {
         self.port.backend.cluster()
+    }
+
+    pub fn clock(&self) -> &dyn Clock {
+        &*self.port.options.clock
     }
 
     /// The URL of the node with this client address.
@@ -307,8 +311,7 @@ impl Entrance {
 
     /// Completes when the node stops.
     pub fn stopped(&self) -> impl Future<Output = ()> + use<> {
-        let mut running = self.port.running.clone();
-        async move { drop(running.changed().await) }
+        self.port.stopped()
     }
 
     /// Completes when the node stops, with the error for a call that waits.
@@ -323,13 +326,8 @@ impl Entrance {
         &self,
         replies: impl Stream<Item = Result<T, Status>> + Send + 'static,
     ) -> Replies<T> {
-        let running = self.port.running.clone();
-        let error = std::iter::once_with(move || {
-            running
-                .has_changed()
-                .is_err()
-                .then(|| Err(Status::unavailable(STOPPING)))
-        });
+        let port = Arc::clone(&self.port);
+        let error = std::iter::once_with(move || port.has_stopped().then(|| Err(Status::unavailable(STOPPING))));
         replies
             .take_until(self.stopped())
             .chain(stream::iter(error.flatten()))

@@ -17,7 +17,6 @@ use tonic::Status;
 use super::Entrance;
 use super::grpc::status_of_full;
 use super::rest::{Kind, Problem};
-use crate::clock::{Clock, SystemClock};
 use crate::limits::CONNECTION_LARGE_REPLIES_MAX;
 
 /// Each kind has its own permits, so that lists which wait for a leader do not block the monitoring.
@@ -69,7 +68,7 @@ impl LargeReply {
         tokio::select! {
             biased;
             Ok(permit) = permits.acquire_owned() => Ok(Permit { _shared: Arc::new(permit) }),
-            () = SystemClock.sleep(entrance.timeout) => Err(format!(
+            () = entrance.clock().sleep(entrance.timeout) => Err(format!(
                 "this connection has {CONNECTION_LARGE_REPLIES_MAX} calls whose large replies are not complete or not read; read them, or cancel these calls"
             )),
         }

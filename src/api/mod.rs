@@ -49,7 +49,7 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 
 use crate::client::{Caller, GrpcCaller};
-use crate::clock::{BoxFuture, Clock as _, SystemClock};
+use crate::clock::{BoxFuture, Clock};
 use crate::env::{NetworkError, Spawn};
 use crate::limits;
 use crate::network::GrpcNetwork;
@@ -82,6 +82,8 @@ pub struct Options {
     pub streams_max: usize,
     /// Serves `/metrics`, unless that is disabled.
     pub exporter: Option<Arc<Exporter>>,
+    /// The clock for the timers of calls.
+    pub clock: Arc<dyn Clock>,
     /// Starts the tasks that clean up after clients.
     pub spawn: Arc<dyn Spawn>,
     /// The seed for the ids of leases. It must differ between all processes.
@@ -105,14 +107,14 @@ impl Listener {
     /// seconds. Waiters of etcd then get up to three more to leave their lines. This port has the same [`Security`] as
     /// `network`.
     pub async fn serve(self, node: LockHandle, network: GrpcNetwork, options: Options, stop: BoxFuture<'static, ()>) {
-        let (clock, spawn) = (Arc::new(SystemClock), Arc::clone(&options.spawn));
+        let (clock, spawn) = (Arc::clone(&options.clock), Arc::clone(&options.spawn));
         let security = &network.security;
         let peers = Arc::new(GrpcCaller::between_nodes(
             clock.clone(),
             Arc::clone(&spawn),
             security.credentials.clone(),
         ));
-        let forwarder = Forwarder::new(node.clone(), peers.clone(), clock, spawn);
+        let forwarder = Forwarder::new(node.clone(), peers.clone(), clock.clone(), spawn);
         let places = Arc::new(Semaphore::new(limits::PLACES_KEPT_MAX));
         let bounds = bounds(&options, security);
         let routes = |stopped| {
@@ -129,7 +131,7 @@ impl Listener {
         tokio::select! {
             biased;
             _ = places.acquire_many(all) => {}
-            () = SystemClock.sleep(limits::HAND_OVER_TIMEOUT_MAX) => {}
+            () = clock.sleep(limits::HAND_OVER_TIMEOUT_MAX) => {}
         }
     }
 

@@ -22,16 +22,17 @@ use super::forced::Pipelines;
 use super::principal::Principal;
 use super::request::RequestBody;
 use super::{Backend, Entrance, Options, grpc, health, host, response, rest};
-use crate::clock::{BoxFuture, SystemClock};
+use crate::clock::BoxFuture;
 use crate::limits;
 use crate::network::ForwardedRequests;
 use crate::security::{Authenticated, Denied, Security};
-use crate::server::{ConnectionState, OpenStream, TooManyStreams};
+use crate::server::{ConnectionState, OpenStream};
 use crate::trace::{self, Trace, Traced};
 use crate::types::NodeId;
 use crate::warning::RareWarning;
 
-/// The gRPC calls that count towards `--streams-max`. A test compares them with the descriptors.
+/// The gRPC calls that count towards `--streams-max`. All other calls must send their body within
+/// [`limits::BODY_TIME_MAX`]. A test compares this list with the descriptors.
 const STREAM_PATHS: [&str; 7] = [
     "/kapu.v1.LockService/Pipeline",
     "/Locker/BatchClientLockRequests",
@@ -53,7 +54,7 @@ pub struct Port {
     pub client_address: String,
     pub partitions: u32,
     /// Its sender is dropped when the node stops.
-    pub running: watch::Receiver<()>,
+    running: watch::Receiver<()>,
     /// The number of proxies so far, for their seeds.
     pub proxies: AtomicU64,
     /// The places in lines that the proxies keep.
@@ -115,6 +116,16 @@ impl Port {
         self.security.credentials.tls.is_some()
     }
 
+    /// Completes when the node stops.
+    pub fn stopped(&self) -> impl Future<Output = ()> + use<> {
+        let mut running = self.running.clone();
+        async move { drop(running.changed().await) }
+    }
+
+    pub fn has_stopped(&self) -> bool {
+        self.running.has_changed().is_err()
+    }
+
     /// Serves `routes` to known senders only.
     pub fn guard(self, routes: Routes) -> Guarded {
         Guarded {
@@ -156,7 +167,7 @@ impl Port {
             return status.into_response().map(Body::new);
         }
         self.refusals
-            .warn(&SystemClock, format_args!("a client is refused: {denied}"));
+            .warn(&*self.options.clock, format_args!("a client is refused: {denied}"));
         match grpc::is_call(request.headers()) {
             true => grpc::status_of_denied(&denied).into_http(),
             false => {
@@ -202,8 +213,10 @@ impl Service<Request<Body>> for Guarded {
             Err(denied) => return Either::Right(ok(self.port.refuse(&request, denied))),
         };
         let connection = ConnectionState::of(request.extensions());
-        let mut request = RequestBody::wrap(request, &self.port);
-        let stream = match count_stream(request.uri().path(), &connection) {
+        let is_stream = STREAM_PATHS.contains(&request.uri().path());
+        let mut request = RequestBody::wrap(request, &self.port, is_stream);
+        let counted = if is_stream { connection.open_stream() } else { Ok(None) };
+        let stream = match counted {
             Ok(stream) => stream,
             Err(full) => return Either::Right(ok(grpc::status_of_full(&full.to_string()).into_http())),
         };
@@ -216,14 +229,6 @@ impl Service<Request<Body>> for Guarded {
         let routed: Routed = try_join(self.routes.call(request), ok((connection, stream)))
             .map_ok(|(response, (connection, stream))| response::finish(response, connection, stream));
         Either::Left(trace::poll_in(trace, routed))
-    }
-}
-
-/// `None` for a call that does not count.
-fn count_stream(path: &str, connection: &ConnectionState) -> Result<Option<OpenStream>, TooManyStreams> {
-    match STREAM_PATHS.contains(&path) {
-        true => connection.open_stream(),
-        false => Ok(None),
     }
 }
 

@@ -1,35 +1,75 @@
-//! The body of an authenticated call, which is still read for a short time after the call has ended.
+//! The body of an authenticated call. It must arrive in time, and is still read for a short time after the call ends.
 //!
-//! A client keeps sending until it learns that its call is refused or has failed. `h2` discards the frames of a dropped
-//! body, but counts them as unread for ever. After about 8,400 small frames, it closes the connection with all its
-//! other calls (see [`limits::CLIENT_STREAM_WINDOW_BYTES`]).
+//! A client keeps sending until it learns that its call is refused or has failed. Unread bytes can cost the connection:
+//! - With HTTP/2, `h2` discards the frames of a dropped body, but counts them as unread for ever. After about 8,400
+//!   small frames, it closes the connection with all its other calls (see [`limits::CLIENT_STREAM_WINDOW_BYTES`]).
+//! - With HTTP/1.1, hyper closes the connection, while the client may already send its next request.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use http::header::EXPECT;
 use http::{Request, Version};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use tonic::Status;
 use tonic::body::Body;
 
+use super::grpc::status_of_late_body;
 use super::port::Port;
-use crate::clock::{Clock as _, SystemClock};
+use crate::clock::{BoxFuture, Clock};
 use crate::limits;
 
 /// If this is dropped before its end, a task reads and discards the rest.
 pub struct RequestBody {
     body: Body,
-    /// `None` after the end of the body, and with HTTP/1.1.
-    port: Option<Arc<Port>>,
+    port: Arc<Port>,
+    must_read_rest: bool,
+    deadline: Deadline,
+}
+
+/// See [`limits::BODY_TIME_MAX`].
+enum Deadline {
+    /// The call is a gRPC stream, which may be idle for any time.
+    Never,
+    /// Most bodies arrive with their headers. So the timer starts only when a read must wait.
+    NotStarted,
+    Started(BoxFuture<'static, ()>),
+    Passed,
+}
+
+impl Deadline {
+    fn poll(&mut self, clock: &dyn Clock, context: &mut Context<'_>) -> Poll<()> {
+        loop {
+            *self = match self {
+                Self::Never => return Poll::Pending,
+                Self::NotStarted => Self::Started(clock.sleep(limits::BODY_TIME_MAX)),
+                Self::Started(timer) => {
+                    ready!(timer.as_mut().poll(context));
+                    Self::Passed
+                }
+                Self::Passed => return Poll::Ready(()),
+            };
+        }
+    }
 }
 
 impl RequestBody {
-    pub fn wrap(request: Request<Body>, port: &Arc<Port>) -> Request<Self> {
-        let port = (request.version() == Version::HTTP_2).then(|| Arc::clone(port));
-        request.map(|body| Self { body, port })
+    pub fn wrap(request: Request<Body>, port: &Arc<Port>, is_stream: bool) -> Request<Self> {
+        // After an early reply, such a client may send its next request in place of the body.
+        let may_be_omitted = request.version() != Version::HTTP_2 && request.headers().contains_key(EXPECT);
+        request.map(|body| Self {
+            body,
+            port: Arc::clone(port),
+            must_read_rest: !may_be_omitted,
+            deadline: if is_stream {
+                Deadline::Never
+            } else {
+                Deadline::NotStarted
+            },
+        })
     }
 }
 
@@ -38,9 +78,14 @@ impl HttpBody for RequestBody {
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
+            let Self { deadline, port, .. } = &mut *self;
+            return deadline
+                .poll(&*port.options.clock, context)
+                .map(|()| Some(Err(status_of_late_body())));
+        };
         if !matches!(frame, Some(Ok(_))) {
-            self.port = None;
+            self.must_read_rest = false;
         }
         Poll::Ready(frame)
     }
@@ -56,18 +101,17 @@ impl HttpBody for RequestBody {
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
-        if let Some(port) = &self.port
-            && !self.body.is_end_stream()
-            && port.running.has_changed().is_ok()
-        {
-            let (mut body, mut running) = (std::mem::take(&mut self.body), port.running.clone());
+        let port = &self.port;
+        if self.must_read_rest && !self.body.is_end_stream() && !port.has_stopped() {
+            let (mut body, stopped) = (std::mem::take(&mut self.body), port.stopped());
+            let timer = port.options.clock.sleep(limits::ENDED_CALL_READ_TIME_MAX);
             let discard = async move {
                 let read = async { while let Some(Ok(_)) = body.frame().await {} };
                 tokio::select! {
                     biased;
                     // A node that stops closes the connection anyway, and would wait for this task.
-                    _ = running.changed() => {}
-                    () = SystemClock.sleep(limits::ENDED_CALL_READ_TIME_MAX) => {}
+                    () = stopped => {}
+                    () = timer => {}
                     () = read => {}
                 }
             };

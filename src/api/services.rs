@@ -52,7 +52,7 @@ pub fn route(server: impl Server) -> Router {
 /// Like [`route`], and passes each response through `finish`. An axum layer would cost ten allocations or more.
 pub fn route_with<S: Server>(mut server: S, finish: fn(&Uri, Response<Body>) -> Response<Body>) -> Router {
     let answer = move |request: Request| {
-        // With HTTP/1.1, nothing would end a call whose body never arrives.
+        // HTTP/1.1 has no pings, so nothing would end a stream whose client hangs.
         if request.version() != Version::HTTP_2 {
             let refusal = (StatusCode::HTTP_VERSION_NOT_SUPPORTED, "gRPC needs HTTP/2\n");
             return Either::Left(ok(refusal.into_response().map(Body::new)));

@@ -13,7 +13,7 @@ use crate::api;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::fail_stop::FailStop;
 use crate::cli::settings::ServeConfig;
-use crate::clock::BoxFuture;
+use crate::clock::{BoxFuture, SystemClock};
 use crate::env::{Env, TokioSpawn};
 use crate::limits::DESCRIPTORS_MIN;
 use crate::network::GrpcNetwork;
@@ -105,6 +105,7 @@ pub async fn serve_clients(
         findings,
         open_probes: config.security.open_probes,
         any_host: config.security.tls_dir.is_some() || config.security.is_insecure,
+        clock: Arc::new(SystemClock),
         spawn: Arc::new(FailStop(Arc::new(TokioSpawn))),
         seed: entropy()?,
     };

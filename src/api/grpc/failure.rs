@@ -8,6 +8,7 @@ use tonic::{Code, Status};
 
 use crate::api::entrance::LEADER_KEY;
 use crate::error::{AdminError, Denied, NotLeader, RequestError};
+use crate::limits::BODY_TIME_MAX;
 
 /// The status for `error`, as documented in `lock.proto`.
 pub(super) fn status_of(error: &RequestError) -> Status {
@@ -41,6 +42,13 @@ pub(super) fn admin_status_of(error: &AdminError) -> Status {
 /// The status for a limit of the connection.
 pub fn status_of_full(detail: &str) -> Status {
     status(Code::ResourceExhausted, "full", &detail, MetadataMap::new())
+}
+
+/// The status for a request that has not arrived completely in time.
+pub fn status_of_late_body() -> Status {
+    let text =
+        format!("the body of the request has not ended within {BODY_TIME_MAX:?}; it had no effect, so send it again");
+    status(Code::Aborted, "expired", &text, MetadataMap::new())
 }
 
 pub fn status_of_denied(denied: &Denied) -> Status {

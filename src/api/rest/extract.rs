@@ -11,11 +11,11 @@ use http::request::Parts;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize as _, Deserializer, Serialize};
 use serde_json::Value;
+use tonic::Status;
 
 use super::problem::{Kind, Problem};
 use crate::api::{Entrance, host};
-use crate::clock::{Clock, SystemClock};
-use crate::limits::{BODY_BYTES_MAX, BODY_TIME_MAX};
+use crate::limits::BODY_BYTES_MAX;
 
 /// A body in JSON. A request needs no content type, so that `curl -d` works. A reply ends with a line break.
 pub struct Json<T>(pub T);
@@ -54,15 +54,14 @@ pub async fn read(request: Request) -> Result<Bytes, Problem> {
              open it there, or send the call without the header Origin",
         ));
     }
-    let detail = tokio::select! {
-        biased;
-        body = to_bytes(request.into_body(), BODY_BYTES_MAX) => match body {
-            Ok(body) => return Ok(body),
+    to_bytes(request.into_body(), BODY_BYTES_MAX).await.map_err(|error| {
+        // `RequestBody` reports a late or broken body as a status of gRPC.
+        let detail = match Status::try_from_error(error.into()) {
+            Ok(status) => status.message().to_owned(),
             Err(error) => format!("cannot read the body, which may have up to {BODY_BYTES_MAX} bytes: {error}"),
-        },
-        () = SystemClock.sleep(BODY_TIME_MAX) => format!("the body has not arrived within {BODY_TIME_MAX:?}"),
-    };
-    Err(Problem::new(Kind::InvalidInput, detail))
+        };
+        Problem::new(Kind::InvalidInput, detail)
+    })
 }
 
 /// The origin of the web page of this node; `None` if it may belong to another site.

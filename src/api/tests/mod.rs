@@ -7,27 +7,32 @@
 mod entry_points;
 mod open_streams;
 mod pipeline;
+mod request_bodies;
 mod serving;
 mod unary;
 mod unread;
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::body::Body;
 use tonic::transport::Channel;
 use tonic::{Code, Streaming};
+use tower::ServiceExt as _;
 
 use super::*;
 use crate::admin::{AdminReply, AdminRequest, RemovalStep};
+use crate::clock::paused;
 use crate::env::TokioSpawn;
 use crate::error::{AdminError, LeaderHint, NotLeader, RequestError};
 use crate::lock::{Acquire, Command, Outcome, Request as LockRequest};
 use crate::raft::Role;
+use crate::server::ConnectionState;
 use crate::service::OutcomeCallback;
 use crate::status::{NodeInfo, NodeStatus, PartitionStatus};
 use crate::types::{
@@ -45,15 +50,22 @@ struct Double {
     /// Whether the double knows its cluster, which is 5.
     has_map: Arc<AtomicBool>,
     partitions: u32,
+    readiness_checks: Arc<AtomicUsize>,
 }
 
 impl Double {
+    /// For tests in which no request reaches the node.
+    fn unused() -> Self {
+        Self::new(mpsc::unbounded_channel().0)
+    }
+
     fn new(asked: mpsc::UnboundedSender<Asked>) -> Self {
         let has_map = Arc::new(AtomicBool::new(true));
         Self {
             asked,
             has_map,
             partitions: 1,
+            readiness_checks: Arc::default(),
         }
     }
 }
@@ -88,7 +100,8 @@ impl Backend for Double {
     }
 
     fn not_ready(&self) -> Option<String> {
-        None
+        self.readiness_checks.fetch_add(1, Ordering::Relaxed);
+        self.cluster().is_none().then(|| "no cluster".to_owned())
     }
 
     fn status(&self) -> NodeStatus {
@@ -162,6 +175,7 @@ fn options() -> Options {
         reflection: true,
         streams_max: limits::STREAMS_MAX_DEFAULT,
         exporter: None,
+        clock: paused::clock(),
         spawn: Arc::new(TokioSpawn),
         seed: 1,
     }
@@ -273,5 +287,34 @@ fn locked(token: u64) -> Outcome {
         fencing_token: FencingToken(token),
         expires_in_ms: 900,
         slot: 0,
+    }
+}
+
+const PIPELINE: &str = "/kapu.v1.LockService/Pipeline";
+
+/// A port without a socket. It runs until the sender is dropped.
+fn port_of(double: Double) -> (Guarded, watch::Sender<()>) {
+    let (stop, running) = watch::channel(());
+    (all_routes(double, Security::default(), running), stop)
+}
+
+async fn send(port: &Guarded, connection: &ConnectionState, path: &str, body: Body) -> http::Response<Body> {
+    let request = http::Request::post(path)
+        .version(http::Version::HTTP_2)
+        .header("content-type", "application/grpc")
+        .extension(connection.clone());
+    port.clone().oneshot(request.body(body).unwrap()).await.unwrap()
+}
+
+fn code_of(response: &http::Response<Body>) -> Option<Code> {
+    Status::from_header_map(response.headers()).map(|status| status.code())
+}
+
+/// `None` if `work` takes longer. Only for tests whose clock is paused.
+async fn within<T>(time: Duration, work: impl Future<Output = T>) -> Option<T> {
+    tokio::select! {
+        biased;
+        result = work => Some(result),
+        () = paused::clock().sleep(time) => None,
     }
 }

@@ -1,0 +1,116 @@
+//! Tests of request bodies that arrive late, or never.
+
+use http_body_util::BodyExt as _;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::entry_points::grpc_methods;
+use super::*;
+
+/// A body that the test writes. The channel has room for one frame.
+fn open_body() -> (mpsc::Sender<Result<&'static str, Status>>, Body) {
+    let (sender, frames) = mpsc::channel(1);
+    (
+        sender,
+        Body::new(axum::body::Body::from_stream(ReceiverStream::new(frames))),
+    )
+}
+
+/// Symptom: such calls stayed open for ever, and no limit of the node counted them.
+#[tokio::test(start_paused = true)]
+async fn a_unary_call_is_refused_if_its_request_does_not_end() {
+    let ((port, _stop), connection) = (port_of(Double::unused()), ConnectionState::default());
+    for (path, _) in grpc_methods()
+        .into_iter()
+        .filter(|(_, method)| !method.server_streaming())
+    {
+        // Nothing, a part of a message, and a whole one.
+        for sent in ["", "\0\0", "\0\0\0\0\0"] {
+            let (frames, body) = open_body();
+            frames.send(Ok(sent)).await.unwrap();
+            let response = within(2 * limits::BODY_TIME_MAX, send(&port, &connection, &path, body)).await;
+            assert_eq!(response.expect(&path).headers()["kapu-failure"], "expired", "{path}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn single_bytes_do_not_extend_the_time_for_a_body() {
+    let ((port, _stop), connection) = (port_of(Double::unused()), ConnectionState::default());
+    let (frames, body) = open_body();
+    let write = async {
+        while frames.send(Ok(" ")).await.is_ok() {
+            paused::clock().sleep(limits::BODY_TIME_MAX / 3).await;
+        }
+    };
+    let (response, ()) = tokio::join!(send(&port, &connection, "/v1/lock", body), write);
+    assert_eq!(response.status(), 400);
+    let problem = response.into_body().collect().await.unwrap().to_bytes();
+    let problem: serde_json::Value = serde_json::from_slice(&problem).unwrap();
+    assert!(
+        problem["detail"]
+            .as_str()
+            .unwrap()
+            .starts_with("the body of the request"),
+        "{problem}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_may_be_idle_for_any_time() {
+    let ((port, _stop), (_frames, body)) = (port_of(Double::unused()), open_body());
+    let response = send(&port, &ConnectionState::default(), PIPELINE, body).await;
+    assert!(
+        within(10 * limits::BODY_TIME_MAX, response.into_body().collect())
+            .await
+            .is_none()
+    );
+}
+
+/// Symptom: after some hundred refused calls, a client lost its connection, and with it the stream of its keep-alives.
+#[tokio::test(start_paused = true)]
+async fn the_late_requests_of_a_refused_call_are_read_for_a_limited_time() {
+    let (port, _stop) = port_of(Double::unused());
+    let connection = ConnectionState::at_port_full_of_streams();
+    let _open = [(); limits::CONNECTION_STREAMS_RESERVED].map(|()| connection.open_stream());
+    for (path, code) in [
+        (PIPELINE, Code::ResourceExhausted),
+        ("/etcdserverpb.Watch/Watch", Code::Unimplemented),
+    ] {
+        let (late, body) = open_body();
+        assert_eq!(code_of(&send(&port, &connection, path, body).await), Some(code));
+        for _ in 0..3 {
+            late.send(Ok("request")).await.unwrap();
+        }
+        late.closed().await;
+    }
+}
+
+/// Symptom: a stream that failed during a burst of keep-alives closed its connection.
+#[tokio::test(start_paused = true)]
+async fn the_late_requests_of_a_failed_stream_are_read_until_the_node_stops() {
+    let ((port, stop), (late, body)) = (port_of(Double::unused()), open_body());
+    let path = "/etcdserverpb.Lease/LeaseKeepAlive";
+    let response = send(&port, &ConnectionState::default(), path, body).await;
+    late.send(Ok("no message")).await.unwrap();
+    response.into_body().collect().await.unwrap();
+    for _ in 0..3 {
+        late.send(Ok("request")).await.unwrap();
+    }
+    drop(stop);
+    let _ = late.send(Ok("request")).await;
+    assert!(late.send(Ok("request")).await.is_err());
+}
+
+/// Symptom: the request after a POST to a wrong path sometimes found its HTTP/1.1 connection closed.
+#[tokio::test(start_paused = true)]
+async fn a_late_body_of_http_1_is_read_unless_the_client_may_omit_it() {
+    let (port, _stop) = port_of(Double::unused());
+    for (header, value, is_read) in [("accept", "*/*", true), ("expect", "100-continue", false)] {
+        let (late, body) = open_body();
+        let request = http::Request::post("/wrong").header(header, value).body(body).unwrap();
+        assert_eq!(port.clone().oneshot(request).await.unwrap().status(), 404);
+        for _ in 0..3 {
+            assert_eq!(late.send(Ok("part")).await.is_ok(), is_read, "{header}");
+        }
+    }
+}
