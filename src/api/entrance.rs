@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tonic::Status;
 
 use super::audit;
@@ -14,6 +14,7 @@ use super::forced::Notices;
 use super::metrics::Exporter;
 use super::port::Port;
 use super::principal::Principal;
+use super::readiness::Readiness;
 use super::streams::StreamTask;
 use super::telemetry::Telemetry;
 use crate::admin::{AdminCaller, AdminReply, AdminRequest};
@@ -149,6 +150,10 @@ impl Entrance {
 
     pub fn not_ready(&self) -> Option<String> {
         self.port.backend.not_ready()
+    }
+
+    pub fn watch_readiness(&self) -> watch::Receiver<bool> {
+        Readiness::watch(&self.port)
     }
 
     pub fn cluster(&self) -> Option<ClusterId> {

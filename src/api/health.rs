@@ -1,11 +1,9 @@
 //! Health checks for load balancers and Kubernetes: `/livez`, `/readyz` and `grpc.health.v1`.
 
-use std::time::Duration;
-
 use axum::Router;
 use axum::extract::Extension;
 use axum::routing::get;
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 use http::StatusCode;
 use tonic::{Request, Response, Status, async_trait};
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -15,11 +13,8 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use super::Backend;
 use super::entrance::{Entrance, Replies};
 use super::services::route;
-use crate::clock::{Clock, SystemClock};
 use crate::limits;
 
-/// How often a watch of the health looks for a change.
-const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// All services have the same health. The empty name means the whole node.
 const SERVICES: [&str; 9] = [
     "",
@@ -57,22 +52,27 @@ async fn readyz(Extension(entrance): Extension<Entrance>) -> (StatusCode, String
 
 struct HealthApi;
 
-fn health(entrance: &Entrance, service: &str) -> HealthCheckResponse {
-    let status = match entrance.not_ready() {
-        _ if !SERVICES.contains(&service) => ServingStatus::ServiceUnknown,
-        None => ServingStatus::Serving,
-        Some(_) => ServingStatus::NotServing,
-    };
+fn reply(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status.into() }
+}
+
+fn health(is_ready: bool) -> HealthCheckResponse {
+    reply(match is_ready {
+        true => ServingStatus::Serving,
+        false => ServingStatus::NotServing,
+    })
+}
+
+fn is_known(request: &Request<HealthCheckRequest>) -> bool {
+    SERVICES.contains(&request.get_ref().service.as_str())
 }
 
 #[async_trait]
 impl Health for HealthApi {
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
-        let health = health(&Entrance::of(&request), &request.get_ref().service);
-        match health.status() {
-            ServingStatus::ServiceUnknown => Err(Status::not_found(format!("the services are {SERVICES:?}"))),
-            _ => Ok(Response::new(health)),
+        match is_known(&request) {
+            true => Ok(Response::new(health(Entrance::of(&request).not_ready().is_none()))),
+            false => Err(Status::not_found(format!("the services are {SERVICES:?}"))),
         }
     }
 
@@ -80,15 +80,14 @@ impl Health for HealthApi {
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let entrance = Entrance::of(&request);
-        let first = (entrance.clone(), request.into_inner().service, None);
-        let changes = stream::unfold(first, |(entrance, service, last)| async move {
-            loop {
-                let health = health(&entrance, &service);
-                if Some(health) != last {
-                    return Some((Ok(health), (entrance, service, Some(health))));
-                }
-                SystemClock.sleep(WATCH_INTERVAL).await;
-            }
+        if !is_known(&request) {
+            // The protocol wants this stream to stay open.
+            let unknown = stream::iter([Ok(reply(ServingStatus::ServiceUnknown))]).chain(stream::pending());
+            return Ok(Response::new(entrance.replies(unknown)));
+        }
+        let changes = stream::unfold((entrance.watch_readiness(), None), |(mut readiness, last)| async move {
+            let is_ready = *readiness.wait_for(|is_ready| Some(*is_ready) != last).await.ok()?;
+            Some((Ok(health(is_ready)), (readiness, Some(is_ready))))
         });
         Ok(Response::new(entrance.replies(changes)))
     }

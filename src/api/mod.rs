@@ -28,6 +28,7 @@ mod owner;
 mod page;
 mod port;
 mod principal;
+mod readiness;
 mod request;
 mod response;
 mod rest;

@@ -20,6 +20,7 @@ use tonic::service::Routes;
 
 use super::forced::Pipelines;
 use super::principal::Principal;
+use super::readiness::Readiness;
 use super::request::RequestBody;
 use super::{Backend, Entrance, Options, grpc, health, host, response, rest};
 use crate::clock::BoxFuture;
@@ -63,6 +64,7 @@ pub struct Port {
     pub watched: Arc<Semaphore>,
     /// See [`limits::LIST_REQUESTS_MAX`].
     pub list_permits: Arc<Semaphore>,
+    pub readiness: Readiness,
     refusals: RareWarning,
 }
 
@@ -89,6 +91,7 @@ impl Port {
             places: Arc::clone(places),
             watched: Arc::new(Semaphore::new(limits::WATCHED_PARTITIONS_MAX)),
             list_permits: Arc::new(Semaphore::new(limits::LIST_REQUESTS_MAX)),
+            readiness: Readiness::new(),
             refusals: RareWarning::default(),
         }
     }

@@ -5,6 +5,7 @@
 //! This file has the double and its clients; the tests are in the other files of the folder.
 
 mod entry_points;
+mod health;
 mod open_streams;
 mod pipeline;
 mod request_bodies;
