@@ -32,17 +32,30 @@ use crate::trace::{self, Trace, Traced};
 use crate::types::NodeId;
 use crate::warning::RareWarning;
 
-/// The gRPC calls that count towards `--streams-max`. All other calls must send their body within
-/// [`limits::BODY_TIME_MAX`]. A test compares this list with the descriptors.
-const STREAM_PATHS: [&str; 7] = [
-    "/kapu.v1.LockService/Pipeline",
-    "/Locker/BatchClientLockRequests",
-    "/etcdserverpb.Lease/LeaseKeepAlive",
-    "/v3electionpb.Election/Observe",
-    "/grpc.health.v1.Health/Watch",
-    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
-    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
-];
+/// Decides which limits apply to a call. Tests compare the paths with the descriptors.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum CallKind {
+    /// A unary gRPC call, or any call of REST. Its body must arrive within [`limits::BODY_TIME_MAX`].
+    Single,
+    /// Has the same deadline, and counts towards `--streams-max`.
+    ServerStream,
+    /// Counts towards `--streams-max`. Its body may be idle for any time.
+    Bidirectional,
+}
+
+impl CallKind {
+    fn of(path: &str) -> Self {
+        match path {
+            "/v3electionpb.Election/Observe" | "/grpc.health.v1.Health/Watch" => Self::ServerStream,
+            "/kapu.v1.LockService/Pipeline"
+            | "/Locker/BatchClientLockRequests"
+            | "/etcdserverpb.Lease/LeaseKeepAlive"
+            | "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
+            | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo" => Self::Bidirectional,
+            _ => Self::Single,
+        }
+    }
+}
 
 /// The port for clients, or the part of the port for peers that serves forwarded requests.
 pub struct Port {
@@ -216,9 +229,12 @@ impl Service<Request<Body>> for Guarded {
             Err(denied) => return Either::Right(ok(self.port.refuse(&request, denied))),
         };
         let connection = ConnectionState::of(request.extensions());
-        let is_stream = STREAM_PATHS.contains(&request.uri().path());
-        let mut request = RequestBody::wrap(request, &self.port, is_stream);
-        let counted = if is_stream { connection.open_stream() } else { Ok(None) };
+        let kind = CallKind::of(request.uri().path());
+        let mut request = RequestBody::wrap(request, &self.port, kind);
+        let counted = match kind {
+            CallKind::Single => Ok(None),
+            CallKind::ServerStream | CallKind::Bidirectional => connection.open_stream(),
+        };
         let stream = match counted {
             Ok(stream) => stream,
             Err(full) => return Either::Right(ok(grpc::status_of_full(&full.to_string()).into_http())),

@@ -1,6 +1,7 @@
 //! The body of an authenticated call. It must arrive in time, and is still read for a short time after the call ends.
 //!
-//! A client keeps sending until it learns that its call is refused or has failed. Unread bytes can cost the connection:
+//! A client keeps sending until it learns that its call is refused or has failed. If the node does not read these
+//! bytes, the connection may be closed:
 //! - With HTTP/2, `h2` discards the frames of a dropped body, but counts them as unread for ever. After about 8,400
 //!   small frames, it closes the connection with all its other calls (see [`limits::CLIENT_STREAM_WINDOW_BYTES`]).
 //! - With HTTP/1.1, hyper closes the connection, while the client may already send its next request.
@@ -18,7 +19,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::grpc::status_of_late_body;
-use super::port::Port;
+use super::port::{CallKind, Port};
 use crate::clock::{BoxFuture, Clock};
 use crate::limits;
 
@@ -26,13 +27,13 @@ use crate::limits;
 pub struct RequestBody {
     body: Body,
     port: Arc<Port>,
+    is_http1: bool,
     must_read_rest: bool,
     deadline: Deadline,
 }
 
 /// See [`limits::BODY_TIME_MAX`].
 enum Deadline {
-    /// The call is a gRPC stream, which may be idle for any time.
     Never,
     /// Most bodies arrive with their headers. So the timer starts only when a read must wait.
     NotStarted,
@@ -57,17 +58,19 @@ impl Deadline {
 }
 
 impl RequestBody {
-    pub fn wrap(request: Request<Body>, port: &Arc<Port>, is_stream: bool) -> Request<Self> {
-        // After an early reply, such a client may send its next request in place of the body.
-        let may_be_omitted = request.version() != Version::HTTP_2 && request.headers().contains_key(EXPECT);
+    pub fn wrap(request: Request<Body>, port: &Arc<Port>, kind: CallKind) -> Request<Self> {
+        let is_http1 = request.version() != Version::HTTP_2;
+        // A client of HTTP/1.1 that sent `Expect: 100-continue` may omit the body after an early reply. The next bytes
+        // are then its next request.
+        let must_read_rest = !(is_http1 && request.headers().contains_key(EXPECT));
         request.map(|body| Self {
             body,
             port: Arc::clone(port),
-            must_read_rest: !may_be_omitted,
-            deadline: if is_stream {
-                Deadline::Never
-            } else {
-                Deadline::NotStarted
+            is_http1,
+            must_read_rest,
+            deadline: match kind {
+                CallKind::Bidirectional => Deadline::Never,
+                CallKind::Single | CallKind::ServerStream => Deadline::NotStarted,
             },
         })
     }
@@ -80,9 +83,10 @@ impl HttpBody for RequestBody {
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
             let Self { deadline, port, .. } = &mut *self;
-            return deadline
-                .poll(&*port.options.clock, context)
-                .map(|()| Some(Err(status_of_late_body())));
+            ready!(deadline.poll(&*port.options.clock, context));
+            // With HTTP/1.1, the retry must not be read as the rest of this body.
+            self.must_read_rest = !self.is_http1;
+            return Poll::Ready(Some(Err(status_of_late_body())));
         };
         if !matches!(frame, Some(Ok(_))) {
             self.must_read_rest = false;

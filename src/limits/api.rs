@@ -63,7 +63,7 @@ pub const LEASE_REQUESTS_MAX: usize = 128;
 pub const CONNECTION_LEASE_REQUESTS_MAX: usize = 32 * 1024;
 /// The maximum size of the body of a REST request, in bytes. JSON needs up to six bytes for each byte of a text.
 pub const BODY_BYTES_MAX: usize = 6 * REQUEST_BYTES_MAX;
-/// The maximum time in which the body of a REST request, or of a unary gRPC call, must arrive.
+/// The maximum time in which the body of a REST request, or of a gRPC call with one request, must arrive.
 pub const BODY_TIME_MAX: Duration = Duration::from_secs(10);
 /// The maximum number of items in one page of a list over REST.
 pub const PAGE_ITEMS_MAX: usize = 1000;

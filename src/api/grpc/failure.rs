@@ -46,8 +46,7 @@ pub fn status_of_full(detail: &str) -> Status {
 
 /// The status for a request that has not arrived completely in time.
 pub fn status_of_late_body() -> Status {
-    let text =
-        format!("the body of the request has not ended within {BODY_TIME_MAX:?}; it had no effect, so send it again");
+    let text = format!("the body did not arrive completely within {BODY_TIME_MAX:?}, so the request had no effect");
     status(Code::Aborted, "expired", &text, MetadataMap::new())
 }
 

@@ -11,11 +11,12 @@ use http::request::Parts;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize as _, Deserializer, Serialize};
 use serde_json::Value;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::problem::{Kind, Problem};
 use crate::api::{Entrance, host};
 use crate::limits::BODY_BYTES_MAX;
+use crate::security::channel::describe;
 
 /// A body in JSON. A request needs no content type, so that `curl -d` works. A reply ends with a line break.
 pub struct Json<T>(pub T);
@@ -55,12 +56,15 @@ pub async fn read(request: Request) -> Result<Bytes, Problem> {
         ));
     }
     to_bytes(request.into_body(), BODY_BYTES_MAX).await.map_err(|error| {
-        // `RequestBody` reports a late or broken body as a status of gRPC.
-        let detail = match Status::try_from_error(error.into()) {
-            Ok(status) => status.message().to_owned(),
-            Err(error) => format!("cannot read the body, which may have up to {BODY_BYTES_MAX} bytes: {error}"),
-        };
-        Problem::new(Kind::InvalidInput, detail)
+        let cause = describe(&error);
+        match Status::from_error(error.into()).code() {
+            // The deadline of `RequestBody`.
+            Code::Aborted => Problem::new(Kind::Unavailable, cause),
+            _ => Problem::new(
+                Kind::InvalidInput,
+                format!("cannot read the body, which may have up to {BODY_BYTES_MAX} bytes: {cause}"),
+            ),
+        }
     })
 }
 

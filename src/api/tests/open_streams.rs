@@ -21,7 +21,7 @@ async fn a_full_node_serves_unary_calls_and_a_few_streams_of_each_connection() {
     let mut refusals = 0;
     for (path, method) in grpc_methods() {
         let is_refused = call(&port, &connection, &path).await.is_none();
-        assert_eq!(is_refused, method.server_streaming(), "is {path} in STREAM_PATHS?");
+        assert_eq!(is_refused, method.server_streaming(), "is {path} in `CallKind::of`?");
         refusals += u64::from(is_refused);
     }
     assert_eq!(connection.port_usage().refused_streams, refusals);

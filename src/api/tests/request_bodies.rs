@@ -17,11 +17,11 @@ fn open_body() -> (mpsc::Sender<Result<&'static str, Status>>, Body) {
 
 /// Symptom: such calls stayed open for ever, and no limit of the node counted them.
 #[tokio::test(start_paused = true)]
-async fn a_unary_call_is_refused_if_its_request_does_not_end() {
+async fn a_call_is_refused_if_its_only_request_does_not_end() {
     let ((port, _stop), connection) = (port_of(Double::unused()), ConnectionState::default());
     for (path, _) in grpc_methods()
         .into_iter()
-        .filter(|(_, method)| !method.server_streaming())
+        .filter(|(_, method)| !method.client_streaming())
     {
         // Nothing, a part of a message, and a whole one.
         for sent in ["", "\0\0", "\0\0\0\0\0"] {
@@ -43,27 +43,32 @@ async fn single_bytes_do_not_extend_the_time_for_a_body() {
         }
     };
     let (response, ()) = tokio::join!(send(&port, &connection, "/v1/lock", body), write);
-    assert_eq!(response.status(), 400);
+    assert_eq!(response.status(), 503);
     let problem = response.into_body().collect().await.unwrap().to_bytes();
     let problem: serde_json::Value = serde_json::from_slice(&problem).unwrap();
     assert!(
         problem["detail"]
             .as_str()
             .unwrap()
-            .starts_with("the body of the request"),
+            .starts_with("the body did not arrive"),
         "{problem}"
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_may_be_idle_for_any_time() {
-    let ((port, _stop), (_frames, body)) = (port_of(Double::unused()), open_body());
-    let response = send(&port, &ConnectionState::default(), PIPELINE, body).await;
-    assert!(
-        within(10 * limits::BODY_TIME_MAX, response.into_body().collect())
-            .await
-            .is_none()
-    );
+async fn a_stream_of_requests_may_be_idle_for_any_time() {
+    let (port, _stop) = port_of(Double::unused());
+    for (path, _) in grpc_methods()
+        .into_iter()
+        .filter(|(_, method)| method.client_streaming())
+    {
+        let (_frames, body) = open_body();
+        let replies = send(&port, &ConnectionState::default(), &path, body).await.into_body();
+        assert!(
+            within(10 * limits::BODY_TIME_MAX, replies.collect()).await.is_none(),
+            "{path}"
+        );
+    }
 }
 
 /// Symptom: after some hundred refused calls, a client lost its connection, and with it the stream of its keep-alives.
@@ -113,4 +118,26 @@ async fn a_late_body_of_http_1_is_read_unless_the_client_may_omit_it() {
             assert_eq!(late.send(Ok("part")).await.is_ok(), is_read, "{header}");
         }
     }
+}
+
+/// Symptom: a retry on the same connection was read as the rest of the old body.
+#[tokio::test(start_paused = true)]
+async fn a_body_of_http_1_is_not_read_after_its_deadline() {
+    let ((port, _stop), (late, body)) = (port_of(Double::unused()), open_body());
+    let request = http::Request::post("/v1/lock").body(body).unwrap();
+    assert_eq!(port.oneshot(request).await.unwrap().status(), 503);
+    assert!(late.is_closed());
+}
+
+#[tokio::test]
+async fn the_error_for_a_broken_body_names_the_cause() {
+    let served = start().await;
+    let (mut stream, mut reply) = (TcpStream::connect(served.address).await.unwrap(), String::new());
+    let request = b"POST /v1/lock HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n";
+    stream.write_all(request).await.unwrap();
+    stream.read_to_string(&mut reply).await.unwrap();
+    assert!(
+        reply.starts_with("HTTP/1.1 400") && reply.contains("chunk size"),
+        "{reply}"
+    );
 }

@@ -121,7 +121,7 @@ fn error_of(status: &Status) -> AdminError {
         }
         (_, Code::PermissionDenied) => Denied::Forbidden(message).into(),
         (_, Code::Unauthenticated) => Denied::Unauthenticated(message).into(),
-        (Some("not-now"), _) => AdminError::NotNow(message),
+        (Some("not-now" | "expired"), _) => AdminError::NotNow(message),
         // The request was not executed there. Another endpoint may belong to the right cluster.
         (Some("stopping" | "other-cluster"), _) => AdminError::Unreachable(message),
         _ => AdminError::Unknown(message),
