@@ -14,7 +14,6 @@ use super::forced::Notices;
 use super::metrics::Exporter;
 use super::port::Port;
 use super::principal::Principal;
-use super::readiness::Readiness;
 use super::streams::StreamTask;
 use super::telemetry::Telemetry;
 use crate::admin::{AdminCaller, AdminReply, AdminRequest};
@@ -153,7 +152,7 @@ impl Entrance {
     }
 
     pub fn watch_readiness(&self) -> watch::Receiver<bool> {
-        Readiness::watch(&self.port)
+        self.port.readiness().watch()
     }
 
     pub fn cluster(&self) -> Option<ClusterId> {

@@ -81,7 +81,7 @@ impl Health for HealthApi {
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let entrance = Entrance::of(&request);
         if !is_known(&request) {
-            // The protocol wants this stream to stay open.
+            // `grpc.health.v1` requires that the watch of an unknown service stays open.
             let unknown = stream::iter([Ok(reply(ServingStatus::ServiceUnknown))]).chain(stream::pending());
             return Ok(Response::new(entrance.replies(unknown)));
         }

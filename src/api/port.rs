@@ -4,8 +4,8 @@
 //! skip the checks.
 
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use axum::response::IntoResponse as _;
@@ -77,7 +77,8 @@ pub struct Port {
     pub watched: Arc<Semaphore>,
     /// See [`limits::LIST_REQUESTS_MAX`].
     pub list_permits: Arc<Semaphore>,
-    pub readiness: Readiness,
+    /// Starts with the first health watch.
+    readiness: OnceLock<Readiness>,
     refusals: RareWarning,
 }
 
@@ -104,7 +105,7 @@ impl Port {
             places: Arc::clone(places),
             watched: Arc::new(Semaphore::new(limits::WATCHED_PARTITIONS_MAX)),
             list_permits: Arc::new(Semaphore::new(limits::LIST_REQUESTS_MAX)),
-            readiness: Readiness::new(),
+            readiness: OnceLock::new(),
             refusals: RareWarning::default(),
         }
     }
@@ -140,6 +141,11 @@ impl Port {
 
     pub fn has_stopped(&self) -> bool {
         self.running.has_changed().is_err()
+    }
+
+    pub fn readiness(&self) -> &Readiness {
+        self.readiness
+            .get_or_init(|| Readiness::start(Arc::clone(&self.backend), &self.options, self.stopped()))
     }
 
     /// Serves `routes` to known senders only.

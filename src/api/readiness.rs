@@ -1,57 +1,60 @@
-//! Tells all health watches of a port whether the node is ready.
+//! The readiness of the node, shared by all health watches.
 //!
 //! A check looks at each partition, and a gRPC client with health checking keeps a watch on each of its connections. So
-//! one task checks for all of them.
+//! one task runs the check, and notifies all watches.
 
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::Backend;
-use super::port::Port;
+use super::{Backend, Options};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+#[derive(Clone)]
 pub struct Readiness {
+    backend: Arc<dyn Backend>,
     is_ready: watch::Sender<bool>,
-    /// The task starts with the first watch, and ends when the node stops.
-    task: Once,
 }
 
 impl Readiness {
-    pub fn new() -> Self {
-        Self {
+    /// Starts the task, which runs until `stopped` completes.
+    pub fn start(
+        backend: Arc<dyn Backend>,
+        options: &Options,
+        stopped: impl Future<Output = ()> + Send + 'static,
+    ) -> Self {
+        let readiness = Self {
+            backend,
             is_ready: watch::Sender::new(false),
-            task: Once::new(),
-        }
+        };
+        let (shared, clock) = (readiness.clone(), Arc::clone(&options.clock));
+        let task = async move {
+            tokio::pin!(stopped);
+            loop {
+                tokio::select! {
+                    biased;
+                    () = &mut stopped => return,
+                    () = clock.sleep(CHECK_INTERVAL) => shared.check(),
+                }
+            }
+        };
+        options.spawn.spawn("readiness", Box::pin(task));
+        readiness
     }
 
     /// The first value is current. Later ones are up to [`CHECK_INTERVAL`] late.
-    pub fn watch(port: &Arc<Port>) -> watch::Receiver<bool> {
-        let readiness = &port.readiness;
-        readiness.task.call_once(|| {
-            port.options
-                .spawn
-                .spawn("readiness", Box::pin(check_regularly(Arc::clone(port))))
+    pub fn watch(&self) -> watch::Receiver<bool> {
+        self.check();
+        self.is_ready.subscribe()
+    }
+
+    /// Runs under the lock of the channel, so that an older result never replaces a newer one.
+    fn check(&self) {
+        self.is_ready.send_if_modified(|last| {
+            let is_ready = self.backend.not_ready().is_none();
+            std::mem::replace(last, is_ready) != is_ready
         });
-        readiness.check(&*port.backend);
-        readiness.is_ready.subscribe()
-    }
-
-    fn check(&self, backend: &dyn Backend) {
-        let now = backend.not_ready().is_none();
-        self.is_ready
-            .send_if_modified(|last| std::mem::replace(last, now) != now);
-    }
-}
-
-async fn check_regularly(port: Arc<Port>) {
-    loop {
-        tokio::select! {
-            biased;
-            () = port.stopped() => return,
-            () = port.options.clock.sleep(CHECK_INTERVAL) => port.readiness.check(&*port.backend),
-        }
     }
 }

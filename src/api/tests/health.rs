@@ -1,5 +1,6 @@
 //! Tests of the watches of `grpc.health.v1`.
 
+use futures_util::future::join_all;
 use tonic_health::pb::health_check_response::ServingStatus::{self, NotServing, ServiceUnknown, Serving};
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
@@ -61,12 +62,10 @@ async fn all_watches_share_one_check() {
     for _ in 0..100 {
         watches.push(watch(&port, "").await);
     }
-    for status in [Some(Serving), None] {
-        checks.store(0, Ordering::Relaxed);
-        assert_eq!(
-            futures_util::future::join_all(watches.iter_mut().map(next)).await,
-            [status; 100]
-        );
-    }
+    assert_eq!(join_all(watches.iter_mut().map(next)).await, [Some(Serving); 100]);
+
+    // They now wait for 10 s, with one check in each second.
+    checks.store(0, Ordering::Relaxed);
+    assert_eq!(join_all(watches.iter_mut().map(next)).await, [None; 100]);
     assert!(checks.load(Ordering::Relaxed) <= 10, "{checks:?}");
 }
