@@ -1,7 +1,7 @@
 //! The port for clients: HTTP/1.1 and HTTP/2, with one module for each protocol.
 //!
 //! ```text
-//!        Guarded                  authenticates each call
+//!        Guarded                  authenticates each call, counts streams, sets the deadline of the body
 //!           ▼
 //!  grpc  kahuna  rest  etcd       decode a call, and encode its result
 //!    │      │     │ └────┴─▶ client::proxy      calls that need several requests
@@ -83,7 +83,7 @@ pub struct Options {
     pub streams_max: usize,
     /// Serves `/metrics`, unless that is disabled.
     pub exporter: Option<Arc<Exporter>>,
-    /// The clock for the timers of calls.
+    /// The clock for timeouts and waits. Metrics and the timestamps in replies use the clock of the system.
     pub clock: Arc<dyn Clock>,
     /// Starts the tasks that clean up after clients.
     pub spawn: Arc<dyn Spawn>,

@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::Entrance;
 use crate::api::rest::{Holder, Json, Params, Problem};
-use crate::clock::{Clock, SystemClock};
 use crate::error::RequestError;
 use crate::limits::{WEB_BLOCKED_MAX, WEB_LIST_PARTS_MAX, WEB_REQUESTS_MAX, WEB_ROWS_MAX};
 use crate::lock::{ListRange, Listed, Outcome, Query, Request};
@@ -190,7 +189,7 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn new(entrance: &'a Entrance) -> Self {
-        let deadline = SystemClock.now() + STEP_TIMEOUT;
+        let deadline = entrance.clock().now() + STEP_TIMEOUT;
         Self { entrance, deadline }
     }
 
@@ -267,7 +266,7 @@ impl<'a> Reader<'a> {
     }
 
     async fn query(&self, query: Query) -> Result<Outcome, RequestError> {
-        if SystemClock.now() > self.deadline {
+        if self.entrance.clock().now() > self.deadline {
             return Err(RequestError::Expired);
         }
         self.entrance

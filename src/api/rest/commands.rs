@@ -14,7 +14,7 @@ use super::extract::whole_ms;
 use super::problem::{Kind, Problem};
 use super::{Json, Node, answer, respond};
 use crate::client::ClientError;
-use crate::clock::{Clock, SystemClock, millis};
+use crate::clock::millis;
 use crate::lock::{Acquire, Outcome};
 use crate::wire::pb;
 
@@ -82,7 +82,7 @@ pub async fn lock(Extension(entrance): Node, Json(body): Json<Lock>) -> Result<R
         lock_delay_ms: body.lock_delay_ms,
     })?;
     let try_lock = || entrance.request(wanted.clone().into(), entrance.timeout);
-    let (start, mut waited_ms) = (SystemClock.now(), 0);
+    let (start, mut waited_ms) = (entrance.clock().now(), 0);
     let mut answered = try_lock().await?;
     // The lease of the place may end between the turn and the next request.
     while waited_ms < body.wait_ms && matches!(answered.outcome, Outcome::Busy(_) | Outcome::Paused { .. }) {
@@ -94,7 +94,7 @@ pub async fn lock(Extension(entrance): Node, Json(body): Json<Lock>) -> Result<R
             ClientError::Full(_) | ClientError::NotNow(_) => error.into(),
             error => Problem::new(Kind::Unknown, error),
         })?;
-        waited_ms = millis(SystemClock.now() - start);
+        waited_ms = millis(entrance.clock().now() - start);
         answered = try_lock().await.map_err(|error| Problem::new(Kind::Unknown, error))?;
     }
     Ok(respond(answered, |outcome| match outcome {
