@@ -17,15 +17,15 @@ pub struct RareWarning {
 impl RareWarning {
     /// Logs a warning, or a debug line if the last warning is recent.
     pub fn warn(&self, clock: &dyn Clock, message: std::fmt::Arguments<'_>) {
-        if self.take_turn(clock) {
+        if self.try_acquire(clock) {
             tracing::warn!("{message}");
         } else {
             tracing::debug!("{message}");
         }
     }
 
-    /// Returns `true` at most once in each interval. For a warning whose text is too expensive for a debug line.
-    pub fn take_turn(&self, clock: &dyn Clock) -> bool {
+    /// Returns `true` at most once in each interval. Use this instead of `warn` if the text is expensive to build.
+    pub fn try_acquire(&self, clock: &dyn Clock) -> bool {
         let (now, mut last) = (clock.now(), self.last.lock().unwrap_or_else(PoisonError::into_inner));
         let is_due = last.is_none_or(|last| now.saturating_sub(last) >= INTERVAL);
         if is_due {

@@ -109,7 +109,7 @@ pub struct Settings {
     #[arg(long, env = "KAPU_WATCHERS_MAX", value_name = "N")]
     pub watchers_max: Option<usize>,
     /// The maximum number of open gRPC streams of all clients of this node; each takes 16 to 100 KiB. One connection
-    /// gets at most half of them, and always gets 8 [default: 65536]
+    /// can use at most half of the limit. Its first 8 streams are accepted even above the limit [default: 65536]
     #[arg(long, env = "KAPU_STREAMS_MAX", value_name = "N")]
     pub streams_max: Option<NonZeroUsize>,
     /// The maximum number of locks of a session, or of a lease of etcd, in one partition: 1 to 4096 [default: 4096]

@@ -6,7 +6,7 @@ use super::REQUEST_BYTES_MAX;
 
 /// The maximum number of open streams and unary calls of one client connection. Above it they wait at the client.
 pub const CONNECTION_STREAMS_MAX: u32 = 4 * 1024;
-/// The default of the maximum number of open gRPC streams of all clients of a node. Unary calls do not count. Refusals
+/// The default of `--streams-max`, which limits the open gRPC streams of a node. Unary calls do not count. Refusals
 /// begin earlier: with room for 100 more streams, a connection that has 100 gets no new one.
 pub const STREAMS_MAX_DEFAULT: usize = 64 * 1024;
 /// Each connection may have this many gRPC streams, even if the node then exceeds `--streams-max`.

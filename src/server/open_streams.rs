@@ -68,10 +68,12 @@ impl StreamsOfPort {
         let added = counts.add(client);
         // The alerts about streams refer to these warnings, and use the same threshold.
         let warning = match added {
-            Err(_) if self.refusals.take_turn(&SystemClock) => {
+            Err(_) if self.refusals.try_acquire(&SystemClock) => {
                 Some(format!("refusing a new stream of {client}: {}", counts.warning()))
             }
-            Ok(()) if counts.open > counts.max / 2 && self.half_full.take_turn(&SystemClock) => Some(counts.warning()),
+            Ok(()) if counts.open > counts.max / 2 && self.half_full.try_acquire(&SystemClock) => {
+                Some(counts.warning())
+            }
             _ => None,
         };
         drop(counts);

@@ -108,6 +108,7 @@ pub struct List {
 #[derive(Serialize, ToSchema)]
 pub struct Page {
     /// Up to `limit`, ordered by the names of their locks. Fewer if they are large.
+    // Already serialized, to measure the size of the page.
     #[schema(value_type = Vec<Item>)]
     items: Vec<Box<RawValue>>,
     /// If there may be more items: the value of `after` for the next page.
