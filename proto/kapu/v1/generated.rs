@@ -769,11 +769,11 @@ pub mod lock_service_client {
     ///
     /// Unary calls fail with a gRPC status. Definite errors, after which the request has no effect, are INVALID_ARGUMENT;
     /// FAILED_PRECONDITION (this node belongs to another cluster; or it has found no leader, with the metadata
-    /// kapu-partition and kapu-partitions); RESOURCE_EXHAUSTED (a queue is full, or no more locks may be held); and
-    /// ABORTED (the node is stopping, the request has expired, or it did not arrive completely within 10 s). After the
-    /// indefinite error UNKNOWN, the request may or may not take effect. All of these have the metadata kapu-failure. A
-    /// status without it comes from the transport, and is indefinite if the request was sent; PROTOCOL.md names two
-    /// exceptions.
+    /// kapu-partition and kapu-partitions); RESOURCE_EXHAUSTED (a queue is full, or no more locks may be held);
+    /// ABORTED (the node is stopping, or the request has expired); and UNAVAILABLE with the kind "expired" (the request did
+    /// not arrive completely within 10 s). After the indefinite error UNKNOWN, the request may or may not take effect. All
+    /// of these have the metadata kapu-failure. A status without it comes from the transport, and is indefinite if the
+    /// request was sent; PROTOCOL.md names two exceptions.
     #[derive(Debug, Clone)]
     pub struct LockServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1237,11 +1237,11 @@ pub mod lock_service_server {
     ///
     /// Unary calls fail with a gRPC status. Definite errors, after which the request has no effect, are INVALID_ARGUMENT;
     /// FAILED_PRECONDITION (this node belongs to another cluster; or it has found no leader, with the metadata
-    /// kapu-partition and kapu-partitions); RESOURCE_EXHAUSTED (a queue is full, or no more locks may be held); and
-    /// ABORTED (the node is stopping, the request has expired, or it did not arrive completely within 10 s). After the
-    /// indefinite error UNKNOWN, the request may or may not take effect. All of these have the metadata kapu-failure. A
-    /// status without it comes from the transport, and is indefinite if the request was sent; PROTOCOL.md names two
-    /// exceptions.
+    /// kapu-partition and kapu-partitions); RESOURCE_EXHAUSTED (a queue is full, or no more locks may be held);
+    /// ABORTED (the node is stopping, or the request has expired); and UNAVAILABLE with the kind "expired" (the request did
+    /// not arrive completely within 10 s). After the indefinite error UNKNOWN, the request may or may not take effect. All
+    /// of these have the metadata kapu-failure. A status without it comes from the transport, and is indefinite if the
+    /// request was sent; PROTOCOL.md names two exceptions.
     #[derive(Debug)]
     pub struct LockServiceServer<T> {
         inner: Arc<T>,
@@ -2525,9 +2525,9 @@ pub mod cluster_service_client {
         ///
         /// If the call fails, the metadata `kapu-failure` contains the kind of error. The request had no effect with "refused"
         /// (INVALID_ARGUMENT: it is not possible, with the reason), "not-leader" (FAILED_PRECONDITION: send it to another
-        /// node; metadata as in LockService), "not-now" (UNAVAILABLE), "stopping" (ABORTED), and "expired" (ABORTED: it did
-        /// not arrive completely within 10 s). It may have taken effect with "unknown" (UNKNOWN), and with any status
-        /// without this metadata.
+        /// node; metadata as in LockService), "not-now" (UNAVAILABLE), "stopping" (ABORTED), and "expired" (UNAVAILABLE: it
+        /// did not arrive completely within 10 s). It may have taken effect with "unknown" (UNKNOWN), and with any
+        /// status without this metadata.
         pub async fn admit_node(
             &mut self,
             request: impl tonic::IntoRequest<super::AdmitNodeRequest>,
@@ -2646,9 +2646,9 @@ pub mod cluster_service_server {
         ///
         /// If the call fails, the metadata `kapu-failure` contains the kind of error. The request had no effect with "refused"
         /// (INVALID_ARGUMENT: it is not possible, with the reason), "not-leader" (FAILED_PRECONDITION: send it to another
-        /// node; metadata as in LockService), "not-now" (UNAVAILABLE), "stopping" (ABORTED), and "expired" (ABORTED: it did
-        /// not arrive completely within 10 s). It may have taken effect with "unknown" (UNKNOWN), and with any status
-        /// without this metadata.
+        /// node; metadata as in LockService), "not-now" (UNAVAILABLE), "stopping" (ABORTED), and "expired" (UNAVAILABLE: it
+        /// did not arrive completely within 10 s). It may have taken effect with "unknown" (UNKNOWN), and with any
+        /// status without this metadata.
         async fn admit_node(
             &self,
             request: tonic::Request<super::AdmitNodeRequest>,

@@ -44,10 +44,11 @@ pub fn status_of_full(detail: &str) -> Status {
     status(Code::ResourceExhausted, "full", &detail, MetadataMap::new())
 }
 
-/// The status for a request that has not arrived completely in time.
+/// The status for a request that has not arrived completely in time. Its code is the usual one for a retry, because
+/// the clients of etcd and Kahuna get it too.
 pub fn status_of_late_body() -> Status {
     let text = format!("the body did not arrive completely within {BODY_TIME_MAX:?}, so the request had no effect");
-    status(Code::Aborted, "expired", &text, MetadataMap::new())
+    status(Code::Unavailable, "expired", &text, MetadataMap::new())
 }
 
 pub fn status_of_denied(denied: &Denied) -> Status {

@@ -59,7 +59,7 @@ pub async fn read(request: Request) -> Result<Bytes, Problem> {
         let cause = describe(&error);
         match Status::from_error(error.into()).code() {
             // The deadline of `RequestBody`.
-            Code::Aborted => Problem::new(Kind::Unavailable, cause),
+            Code::Unavailable => Problem::new(Kind::Unavailable, cause),
             _ => Problem::new(
                 Kind::InvalidInput,
                 format!("cannot read the body, which may have up to {BODY_BYTES_MAX} bytes: {cause}"),

@@ -28,7 +28,9 @@ async fn a_call_is_refused_if_its_only_request_does_not_end() {
             let (frames, body) = open_body();
             frames.send(Ok(sent)).await.unwrap();
             let response = within(2 * limits::BODY_TIME_MAX, send(&port, &connection, &path, body)).await;
-            assert_eq!(response.expect(&path).headers()["kapu-failure"], "expired", "{path}");
+            let response = response.expect(&path);
+            assert_eq!(code_of(&response), Some(Code::Unavailable), "{path}");
+            assert_eq!(response.headers()["kapu-failure"], "expired", "{path}");
         }
     }
 }

@@ -127,3 +127,16 @@ fn error_of(status: &Status) -> AdminError {
         _ => AdminError::Unknown(message),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_request_had_no_effect_only_if_the_node_says_so() {
+        let mut status = Status::unavailable("late");
+        assert!(matches!(error_of(&status), AdminError::Unknown(_)));
+        status.metadata_mut().insert("kapu-failure", "expired".parse().unwrap());
+        assert!(matches!(error_of(&status), AdminError::NotNow(_)));
+    }
+}
