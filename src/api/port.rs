@@ -13,6 +13,7 @@ use futures_util::TryFutureExt as _;
 use futures_util::future::{Either, MapOk, Ready, TryJoin, ok, try_join};
 use http::header::{HeaderValue, WWW_AUTHENTICATE};
 use http::{Request, Response};
+use hyper::body::Body as _;
 use tokio::sync::{Semaphore, watch};
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -21,7 +22,7 @@ use tonic::service::Routes;
 use super::forced::Pipelines;
 use super::principal::Principal;
 use super::readiness::Readiness;
-use super::request::RequestBody;
+use super::request::{RequestBody, is_http1};
 use super::{Backend, Entrance, Options, grpc, health, host, response, rest};
 use crate::clock::BoxFuture;
 use crate::limits;
@@ -33,7 +34,7 @@ use crate::types::NodeId;
 use crate::warning::RareWarning;
 
 /// Decides which limits apply to a call. Tests compare the paths with the descriptors.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub enum CallKind {
     /// A unary gRPC call, or any call of REST. Its body must arrive within [`limits::BODY_TIME_MAX`].
     Single,
@@ -232,7 +233,13 @@ impl Service<Request<Body>> for Guarded {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let principal = match self.port.authenticate(&request) {
             Ok(principal) => principal,
-            Err(denied) => return Either::Right(ok(self.port.refuse(&request, denied))),
+            Err(denied) => {
+                let mut refusal = self.port.refuse(&request, denied);
+                if is_http1(&request) && !request.body().is_end_stream() {
+                    response::announce_close(&mut refusal);
+                }
+                return Either::Right(ok(refusal));
+            }
         };
         let connection = ConnectionState::of(request.extensions());
         let kind = CallKind::of(request.uri().path());

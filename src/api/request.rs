@@ -22,14 +22,20 @@ use super::grpc::status_of_late_body;
 use super::port::{CallKind, Port};
 use crate::clock::{BoxFuture, Clock};
 use crate::limits;
+use crate::server::ConnectionState;
 
-/// If this is dropped before its end, a task reads and discards the rest.
 pub struct RequestBody {
     body: Body,
     port: Arc<Port>,
-    is_http1: bool,
-    must_read_rest: bool,
     deadline: Deadline,
+    has_ended: bool,
+    http1: Option<Http1>,
+}
+
+struct Http1 {
+    connection: ConnectionState,
+    /// The client has sent `Expect: 100-continue`.
+    expects_continue: bool,
 }
 
 /// See [`limits::BODY_TIME_MAX`].
@@ -57,17 +63,21 @@ impl Deadline {
     }
 }
 
+pub fn is_http1(request: &Request<Body>) -> bool {
+    request.version() != Version::HTTP_2
+}
+
 impl RequestBody {
     pub fn wrap(request: Request<Body>, port: &Arc<Port>, kind: CallKind) -> Request<Self> {
-        let is_http1 = request.version() != Version::HTTP_2;
-        // A client of HTTP/1.1 that sent `Expect: 100-continue` may omit the body after an early reply. The next bytes
-        // are then its next request.
-        let must_read_rest = !(is_http1 && request.headers().contains_key(EXPECT));
+        let http1 = is_http1(&request).then(|| Http1 {
+            connection: ConnectionState::of(request.extensions()),
+            expects_continue: request.headers().contains_key(EXPECT),
+        });
         request.map(|body| Self {
             body,
             port: Arc::clone(port),
-            is_http1,
-            must_read_rest,
+            http1,
+            has_ended: false,
             deadline: match kind {
                 CallKind::Bidirectional => Deadline::Never,
                 CallKind::Single | CallKind::ServerStream => Deadline::NotStarted,
@@ -84,13 +94,9 @@ impl HttpBody for RequestBody {
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
             let Self { deadline, port, .. } = &mut *self;
             ready!(deadline.poll(&*port.options.clock, context));
-            // With HTTP/1.1, the retry must not be read as the rest of this body.
-            self.must_read_rest = !self.is_http1;
             return Poll::Ready(Some(Err(status_of_late_body())));
         };
-        if !matches!(frame, Some(Ok(_))) {
-            self.must_read_rest = false;
-        }
+        self.has_ended = !matches!(frame, Some(Ok(_)));
         Poll::Ready(frame)
     }
 
@@ -106,7 +112,15 @@ impl HttpBody for RequestBody {
 impl Drop for RequestBody {
     fn drop(&mut self) {
         let port = &self.port;
-        if self.must_read_rest && !self.body.is_end_stream() && !port.has_stopped() {
+        if self.has_ended || self.body.is_end_stream() {
+            return;
+        }
+        if let Some(http1) = &self.http1
+            && (http1.expects_continue || matches!(self.deadline, Deadline::Passed))
+        {
+            // This client may never send the rest. Its next request must not be read as the body.
+            http1.connection.close_after_reply();
+        } else if !port.has_stopped() {
             let (mut body, stopped) = (std::mem::take(&mut self.body), port.stopped());
             let timer = port.options.clock.sleep(limits::ENDED_CALL_READ_TIME_MAX);
             let discard = async move {

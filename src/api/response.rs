@@ -7,6 +7,7 @@
 //! Headers are not counted, so the text of a gRPC error has a maximum length.
 
 use bytes::Bytes;
+use http::header::CONNECTION;
 use http::{HeaderMap, HeaderValue, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Frame;
@@ -32,6 +33,9 @@ impl AsRef<[u8]> for Part {
 /// Wraps each part of the body. Takes the permit out of the response, if it has one. `stream` counts until the
 /// transport drops the body.
 pub fn finish(mut response: Response<Body>, connection: ConnectionState, stream: Option<OpenStream>) -> Response<Body> {
+    if connection.closes_after_reply() {
+        announce_close(&mut response);
+    }
     let permit = response.extensions_mut().remove::<Permit>();
     let mut cost = CALL_COST_BYTES;
     let mut count = move |bytes: Bytes| {
@@ -53,6 +57,13 @@ pub fn finish(mut response: Response<Body>, connection: ConnectionState, stream:
     };
     shorten_error(response.headers_mut());
     response.map(|body| Body::new(body.map_frame(of_frame)))
+}
+
+/// Tells a client of HTTP/1.1 to send its next request on a new connection. hyper then closes this one.
+pub fn announce_close(response: &mut Response<Body>) {
+    response
+        .headers_mut()
+        .insert(CONNECTION, HeaderValue::from_static("close"));
 }
 
 /// An error may repeat a long value of the request. Its text is UTF-8 with `%XX` escapes, and must stay valid.

@@ -23,6 +23,7 @@ struct Shared {
     /// `None` for a peer: its connection carries the requests of many clients.
     limits: Option<ConnectionLimits>,
     is_introduced: AtomicBool,
+    closes_after_reply: AtomicBool,
     /// The last authentication of each identity. A proxy may use one connection for several.
     clients: Mutex<BTreeMap<Identity, Arc<Authenticated>>>,
     /// The refused calls since the last authenticated one.
@@ -81,6 +82,16 @@ impl ConnectionState {
 
     pub(super) fn is_known(&self) -> bool {
         self.0.is_introduced.load(Relaxed) || self.clients().values().any(|client| client.access().is_ok())
+    }
+
+    /// Makes the reply to the current call the last one. Only for HTTP/1.1, which has one call at a time.
+    pub fn close_after_reply(&self) {
+        self.0.closes_after_reply.store(true, Relaxed);
+    }
+
+    /// Whether [`Self::close_after_reply`] was called.
+    pub fn closes_after_reply(&self) -> bool {
+        self.0.closes_after_reply.load(Relaxed)
     }
 
     /// Counts a call of an unknown client.

@@ -593,3 +593,9 @@ def test_a_forced_release_names_its_wrong_token(follower, name):
     wrong = success(lock(follower, name, "a"))["fencing_token"] + 1
     reply = follower.post("/v1/force-release", resource=name, fencing_token=wrong)
     assert reply.status_code == 409 and f"has the token {wrong};" in reply.json()["detail"]
+
+
+def test_a_refusal_that_leaves_a_body_unread_announces_the_close(follower):
+    for body, expected in (b"{}", "close"), (b"", None):
+        reply = follower.send_once("POST", "/v1/lock", data=body, headers={"Host": "other.example"})
+        assert (reply.status_code, reply.headers.get("Connection")) == (403, expected)

@@ -15,6 +15,16 @@ fn open_body() -> (mpsc::Sender<Result<&'static str, Status>>, Body) {
     )
 }
 
+/// Returns the status, and whether the client may use the connection again.
+async fn send_http1(port: &Guarded, request: http::request::Builder, body: Body) -> (u16, bool) {
+    let request = request.extension(ConnectionState::default()).body(body).unwrap();
+    let response = port.clone().oneshot(request).await.unwrap();
+    (
+        response.status().as_u16(),
+        !response.headers().contains_key("connection"),
+    )
+}
+
 /// Symptom: such calls stayed open for ever, and no limit of the node counted them.
 #[tokio::test(start_paused = true)]
 async fn a_call_is_refused_if_its_only_request_does_not_end() {
@@ -114,8 +124,8 @@ async fn a_late_body_of_http_1_is_read_unless_the_client_may_omit_it() {
     let (port, _stop) = port_of(Double::unused());
     for (header, value, is_read) in [("accept", "*/*", true), ("expect", "100-continue", false)] {
         let (late, body) = open_body();
-        let request = http::Request::post("/wrong").header(header, value).body(body).unwrap();
-        assert_eq!(port.clone().oneshot(request).await.unwrap().status(), 404);
+        let request = http::Request::post("/wrong").header(header, value);
+        assert_eq!(send_http1(&port, request, body).await, (404, is_read));
         for _ in 0..3 {
             assert_eq!(late.send(Ok("part")).await.is_ok(), is_read, "{header}");
         }
@@ -126,8 +136,10 @@ async fn a_late_body_of_http_1_is_read_unless_the_client_may_omit_it() {
 #[tokio::test(start_paused = true)]
 async fn a_body_of_http_1_is_not_read_after_its_deadline() {
     let ((port, _stop), (late, body)) = (port_of(Double::unused()), open_body());
-    let request = http::Request::post("/v1/lock").body(body).unwrap();
-    assert_eq!(port.oneshot(request).await.unwrap().status(), 503);
+    assert_eq!(
+        send_http1(&port, http::Request::post("/v1/lock"), body).await,
+        (503, false)
+    );
     assert!(late.is_closed());
 }
 
