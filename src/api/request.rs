@@ -15,8 +15,8 @@ use http::header::EXPECT;
 use http::{Request, Version};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
 use super::grpc::status_of_late_body;
 use super::port::{CallKind, Port};
@@ -97,7 +97,13 @@ impl HttpBody for RequestBody {
             return Poll::Ready(Some(Err(status_of_late_body())));
         };
         self.has_ended = !matches!(frame, Some(Ok(_)));
-        Poll::Ready(frame)
+        Poll::Ready(match frame {
+            // tonic treats this code as the normal end of a body, and would execute the request that it has read.
+            Some(Err(error)) if error.code() == Code::Cancelled && !matches!(self.deadline, Deadline::Never) => {
+                Some(Err(Status::aborted("the client has cancelled the call")))
+            }
+            frame => frame,
+        })
     }
 
     fn is_end_stream(&self) -> bool {

@@ -155,3 +155,22 @@ async fn the_error_for_a_broken_body_names_the_cause() {
         "{reply}"
     );
 }
+
+/// Symptom: a client cancelled a `TryLock` before the end of its request, and that took the lock.
+#[tokio::test(start_paused = true)]
+async fn a_cancellation_does_not_execute_an_unfinished_request() {
+    for (end, is_executed) in [(Ok(""), true), (Err(Status::cancelled("reset")), false)] {
+        let (double, asked) = mpsc::unbounded_channel();
+        let (port, _stop) = port_of(Double::new(double));
+        // `Get` of the resource "a", after the prefix of gRPC.
+        let frames = tokio_stream::iter([Ok("\0\0\0\0\x03\x0a\x01a"), end]);
+        let body = Body::new(axum::body::Body::from_stream(frames));
+        let path = "/kapu.v1.LockService/Get";
+        within(
+            Duration::from_secs(1),
+            send(&port, &ConnectionState::default(), path, body),
+        )
+        .await;
+        assert_eq!(!asked.is_empty(), is_executed);
+    }
+}
