@@ -43,11 +43,12 @@ pub struct OpenStream {
 /// The refusal of a new stream.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "this node is at or near its limit of {max} open gRPC streams, and this connection has {of_connection}. Close \
-     unused streams, use another node, or raise --streams-max"
+    "this connection has used its share of the gRPC streams: it has {of_connection}, and the node has room for {left} \
+     more. Close unused streams, use another node, or raise --streams-max, which is {max}"
 )]
 pub struct TooManyStreams {
     max: usize,
+    left: usize,
     of_connection: usize,
 }
 
@@ -68,9 +69,10 @@ impl StreamsOfPort {
         let added = counts.add(client);
         // The alerts about streams refer to these warnings, and use the same threshold.
         let warning = match added {
-            Err(_) if self.refusals.try_acquire(&SystemClock) => {
-                Some(format!("refusing a new stream of {client}: {}", counts.warning()))
-            }
+            Err(_) if self.refusals.try_acquire(&SystemClock) => Some(format!(
+                "refusing a new stream of {client}, which has used its share: {}",
+                counts.warning()
+            )),
             Ok(()) if counts.open > counts.max / 2 && self.half_full.try_acquire(&SystemClock) => {
                 Some(counts.warning())
             }
@@ -99,6 +101,7 @@ impl Counts {
             self.refused += 1;
             return Err(TooManyStreams {
                 max: self.max,
+                left,
                 of_connection: *own,
             });
         }

@@ -89,7 +89,7 @@ def test_streams_above_the_configured_limit_are_refused_counted_and_logged_once(
         for _ in range(10):
             open_stream()
         for _ in range(2):
-            with pytest.raises(grpc.RpcError, match="limit of 19 .* --streams-max"):
+            with pytest.raises(grpc.RpcError, match="it has 10, .* room for 9 more.* --streams-max, which is 19"):
                 open_stream()
         assert [scrape(node)[name] for name in ("kapu_max_streams", "kapu_refused_streams_total")] == [19, 2]
         log = poll(node.log.read_text, lambda log: "refusing a new stream" in log)

@@ -334,7 +334,7 @@ fn add_port(out: &mut Registry, usage: &PortUsage) {
     );
     out.register(
         "kapu_max_streams",
-        "Limit for open gRPC streams; the first few of each connection may exceed it",
+        "Limit for open gRPC streams (--streams-max); the first few of each connection may exceed it",
         gauge(usage.streams_max),
     );
     out.register(

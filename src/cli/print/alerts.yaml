@@ -155,14 +155,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Clients keep {{ $value }} gRPC streams open on {{ $labels.instance }}, more than half of its limit."
-          description: "Near the limit, new streams are refused. Search the node's log for `open gRPC streams`: the line names the host with the most."
+          description: "Near the limit, new streams are refused. Search the node's log for `open gRPC streams`: the line names the host with the most. If it needs them, raise --streams-max."
 
       - alert: KapuStreamsRefused
         expr: increase(kapu_refused_streams_total[10m]) > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has refused gRPC streams, because too many were open."
-          description: "etcd clients may fail to renew their leases, and lose their locks. Search the node's log for `open gRPC streams`: the line names the host with the most."
+          description: "etcd clients may fail to renew their leases, and lose their locks. Search the node's log for `open gRPC streams`: the line names the host with the most. If it needs them, raise --streams-max."
 
       - alert: KapuUnreadReplies
         expr: increase(kapu_unread_disconnects_total[10m]) > 0
