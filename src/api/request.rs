@@ -97,6 +97,9 @@ impl HttpBody for RequestBody {
             return Poll::Ready(Some(Err(status_of_late_body())));
         };
         self.has_ended = !matches!(frame, Some(Ok(_)));
+        if let (Some(Err(_)), Some(http1)) = (&frame, &self.http1) {
+            http1.connection.close_after_reply();
+        }
         Poll::Ready(match frame {
             // tonic treats this code as the normal end of a body, and would execute the request that it has read.
             Some(Err(error)) if error.code() == Code::Cancelled && !matches!(self.deadline, Deadline::Never) => {

@@ -150,6 +150,7 @@ async fn the_error_for_a_broken_body_names_the_cause() {
     let request = b"POST /v1/lock HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n";
     stream.write_all(request).await.unwrap();
     stream.read_to_string(&mut reply).await.unwrap();
+    assert!(reply.contains("connection: close"), "{reply}");
     assert!(
         reply.starts_with("HTTP/1.1 400") && reply.contains("chunk size"),
         "{reply}"
