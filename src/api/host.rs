@@ -5,9 +5,11 @@
 
 use std::net::IpAddr;
 
+use http::Request;
 use http::header::HOST;
 use http::uri::Authority;
-use http::{Request, Version};
+
+use super::request::is_http1;
 
 /// The host and the port that the client has called.
 pub fn of<B>(request: &Request<B>) -> Option<Authority> {
@@ -18,7 +20,7 @@ pub fn of<B>(request: &Request<B>) -> Option<Authority> {
 /// Whether a web site may have sent this call. Browsers always name a host, and without TLS they use HTTP/1. So gRPC
 /// clients may use any name.
 pub fn may_be_rebound<B>(request: &Request<B>) -> bool {
-    request.version() < Version::HTTP_2
+    is_http1(request)
         && request.headers().contains_key(HOST)
         && !of(request).is_some_and(|authority| is_ip_or_localhost(&authority))
 }

@@ -63,7 +63,7 @@ impl Deadline {
     }
 }
 
-pub fn is_http1(request: &Request<Body>) -> bool {
+pub fn is_http1<B>(request: &Request<B>) -> bool {
     request.version() != Version::HTTP_2
 }
 
@@ -102,6 +102,7 @@ impl HttpBody for RequestBody {
         }
         Poll::Ready(match frame {
             // tonic treats this code as the normal end of a body, and would execute the request that it has read.
+            // Bidirectional streams, which have no deadline, may end that way.
             Some(Err(error)) if error.code() == Code::Cancelled && !matches!(self.deadline, Deadline::Never) => {
                 Some(Err(Status::aborted("the client has cancelled the call")))
             }

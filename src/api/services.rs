@@ -10,13 +10,15 @@ use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::TryFutureExt as _;
 use futures_util::future::{Either, ok};
-use http::{StatusCode, Uri, Version};
+use http::{StatusCode, Uri};
 use prost::Message;
 use tonic::body::Body;
 use tonic::codec::{BufferSettings, Codec};
 use tonic::server::NamedService;
 use tonic_prost::{ProstDecoder, ProstEncoder};
 use tower::{Service, service_fn};
+
+use super::request::is_http1;
 
 /// The buffers of a call grow if needed.
 const INITIAL_BUFFER_BYTES: usize = 512;
@@ -53,7 +55,7 @@ pub fn route(server: impl Server) -> Router {
 pub fn route_with<S: Server>(mut server: S, finish: fn(&Uri, Response<Body>) -> Response<Body>) -> Router {
     let answer = move |request: Request| {
         // HTTP/1.1 has no pings, so nothing would end a stream whose client hangs.
-        if request.version() != Version::HTTP_2 {
+        if is_http1(&request) {
             let refusal = (StatusCode::HTTP_VERSION_NOT_SUPPORTED, "gRPC needs HTTP/2\n");
             return Either::Left(ok(refusal.into_response().map(Body::new)));
         }
