@@ -4,7 +4,7 @@
 //! all replies in memory. So such a call takes a permit before it builds its reply, and puts the permit into the
 //! extensions of its response. [`super::response`] then ties the permit to the bytes of the body.
 //!
-//! This limit only delays the calls of one connection. `server/unread.rs` limits the sum, and closes connections.
+//! This limit only delays the calls of one connection. `server/backlog.rs` limits the sum, and closes connections.
 
 use std::sync::Arc;
 

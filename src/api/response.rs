@@ -1,7 +1,7 @@
 //! The last step of each response: it counts the body until the transport has sent it, and cuts long errors.
 //!
 //! The transport takes the parts of a body also if the client reads nothing. It drops a part when its last byte is
-//! sent, or when the call is cancelled. So each part owns its [`UnreadBytes`], and the permit of a
+//! sent, or when the call is cancelled. So each part owns its [`BacklogBytes`], and the permit of a
 //! [large reply](super::large_replies). Dropping the part releases both.
 //!
 //! Headers are not counted, so the text of a gRPC error has a maximum length.
@@ -16,11 +16,11 @@ use tonic::body::Body;
 
 use super::large_replies::Permit;
 use crate::limits::{CALL_COST_BYTES, GRPC_MESSAGE_BYTES_MAX, RESPONSE_PART_COST_BYTES};
-use crate::server::{ConnectionState, OpenStream, UnreadBytes};
+use crate::server::{BacklogBytes, ConnectionState, OpenStream};
 
 struct Part {
     bytes: Bytes,
-    _unread: UnreadBytes,
+    _unread: BacklogBytes,
     _permit: Option<Permit>,
 }
 

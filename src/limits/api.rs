@@ -74,12 +74,12 @@ pub const PAGE_BYTES_MAX: usize = 512 * 1024;
 pub const CONNECTION_LARGE_REPLIES_MAX: usize = 32;
 /// The maximum memory of the replies that the clients of a node have not read, in bytes. Above it, the node closes
 /// connections with such replies.
-pub const UNREAD_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub const BACKLOG_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The unread replies of a connection count in whole steps of this size. A connection with less is never closed.
-pub const UNREAD_STEP_BYTES: usize = 16 * 1024;
+pub const BACKLOG_STEP_BYTES: usize = 16 * 1024;
 /// A connection whose unread replies have this age counts as hung. The age grows no further; otherwise small old
 /// replies would outweigh those of a greedy client.
-pub const UNREAD_AGE_MAX: Duration = Duration::from_secs(10);
+pub const BACKLOG_AGE_MAX: Duration = Duration::from_secs(10);
 /// The approximate memory that the transport needs for one part of a response body, without its bytes.
 pub const RESPONSE_PART_COST_BYTES: usize = 400;
 /// The approximate memory of a call, which counts with the first part of its response. The smallest reply of gRPC keeps

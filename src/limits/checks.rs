@@ -14,9 +14,9 @@ const _: () = {
     assert!(CONNECTION_STREAMS_MAX as usize * 8 <= STREAMS_MAX_DEFAULT);
     // One large reply fits, and so do the replies to the requests in progress of a pipeline, without its waiters and
     // watches. The factor is a margin for the overhead in memory.
-    assert!(PIPELINE_REQUESTS_MAX * REPLY_BYTES_MAX * 2 <= UNREAD_BYTES_MAX);
-    assert!(STATUS_BYTES_MAX * 2 <= UNREAD_BYTES_MAX);
-    assert!(ETCD_LIST_ITEMS_MAX * RESOURCE_BYTES_MAX * 2 <= UNREAD_BYTES_MAX);
+    assert!(PIPELINE_REQUESTS_MAX * REPLY_BYTES_MAX * 2 <= BACKLOG_BYTES_MAX);
+    assert!(STATUS_BYTES_MAX * 2 <= BACKLOG_BYTES_MAX);
+    assert!(ETCD_LIST_ITEMS_MAX * RESOURCE_BYTES_MAX * 2 <= BACKLOG_BYTES_MAX);
     assert!(PARTITIONS_MAX as usize <= WATCHED_PARTITIONS_MAX);
     assert!(WATCHED_PARTITIONS_MAX / WATCH_WEIGHT_MIN as usize * 4 <= WATCHERS_MAX_DEFAULT);
     assert!(PEER_CONNECTIONS_MAX > NODES_MAX * 2 + 64);

@@ -2,6 +2,7 @@
 
 mod accept;
 mod authority;
+mod backlog;
 mod connection;
 mod handshake;
 mod open_streams;
@@ -10,7 +11,6 @@ mod slots;
 mod state;
 #[cfg(test)]
 mod tests;
-mod unread;
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -27,10 +27,10 @@ use crate::env::NetworkError;
 use crate::limits;
 use crate::security::channel::describe;
 pub use accept::{Bounds, descriptors_max};
+pub use backlog::BacklogBytes;
 pub use open_streams::{OpenStream, TooManyStreams};
 pub use port_limits::PortUsage;
 pub use state::ConnectionState;
-pub use unread::UnreadBytes;
 
 /// How long open connections may take to close when the listener stops.
 const STOP_GRACE: Duration = Duration::from_secs(2);

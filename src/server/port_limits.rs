@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use super::backlog::{BacklogOfConnection, BacklogOfPort};
 use super::open_streams::{OpenStream, StreamsOfPort, TooManyStreams};
-use super::unread::{UnreadOfConnection, UnreadOfPort};
 
 /// Cheap to clone.
 #[derive(Clone)]
 pub(super) struct PortLimits {
-    unread: Arc<UnreadOfPort>,
+    unread: Arc<BacklogOfPort>,
     streams: Arc<StreamsOfPort>,
 }
 
@@ -18,7 +18,7 @@ pub(super) struct PortLimits {
 pub(super) struct ConnectionLimits {
     port: PortLimits,
     client: SocketAddr,
-    pub unread: Arc<UnreadOfConnection>,
+    pub unread: Arc<BacklogOfConnection>,
 }
 
 /// The current usage of the port's limits, for the metrics.

@@ -8,9 +8,9 @@ use std::task::{Context, Poll};
 use http::header::{AUTHORIZATION, HeaderMap};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::backlog::BacklogBytes;
 use super::open_streams::{OpenStream, TooManyStreams};
 use super::port_limits::{ConnectionLimits, PortUsage};
-use super::unread::UnreadBytes;
 use crate::limits;
 use crate::security::{Authenticated, Certificate, Evidence, Identity};
 
@@ -129,9 +129,9 @@ impl ConnectionState {
         permits(&self.0.local_reply_permits, limits::CONNECTION_LARGE_REPLIES_MAX)
     }
 
-    /// A counter for one reply, which begins at zero. See [`limits::UNREAD_BYTES_MAX`].
-    pub fn new_reply_counter(&self) -> UnreadBytes {
-        UnreadBytes::new(self.0.limits.as_ref().map(|limits| Arc::clone(&limits.unread)))
+    /// A counter for one reply, which begins at zero. See [`limits::BACKLOG_BYTES_MAX`].
+    pub fn new_reply_counter(&self) -> BacklogBytes {
+        BacklogBytes::new(self.0.limits.as_ref().map(|limits| Arc::clone(&limits.unread)))
     }
 
     /// Counts a gRPC stream towards `--streams-max`. `None` for a peer, whose streams do not count.

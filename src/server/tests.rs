@@ -97,7 +97,7 @@ fn the_usage_of_a_port_shows_unread_replies_and_the_connections_closed_for_them(
     let before = connection.port_usage();
     assert_eq!(
         (before.unread_bytes, before.unread_disconnects),
-        (limits::UNREAD_BYTES_MAX, 0)
+        (limits::BACKLOG_BYTES_MAX, 0)
     );
     reply.add(1);
     let after = connection.port_usage();
@@ -112,11 +112,11 @@ impl ConnectionState {
     }
 
     /// A connection that is closed after this many more unread bytes, and the counter of its earlier ones.
-    pub(crate) fn with_room_for_unread(bytes: usize) -> (Self, UnreadBytes) {
+    pub(crate) fn with_room_for_unread(bytes: usize) -> (Self, BacklogBytes) {
         let port = port_limits::PortLimits::new(limits::STREAMS_MAX_DEFAULT);
         let connection = Self::new(Some(port.add_connection(([127, 0, 0, 1], 1).into())));
         let mut earlier = connection.new_reply_counter();
-        earlier.add(limits::UNREAD_BYTES_MAX + limits::UNREAD_STEP_BYTES - bytes);
+        earlier.add(limits::BACKLOG_BYTES_MAX + limits::BACKLOG_STEP_BYTES - bytes);
         assert!(!earlier.is_closing());
         (connection, earlier)
     }

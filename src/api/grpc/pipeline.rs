@@ -25,7 +25,7 @@ use crate::clock::{BoxFuture, Clock as _, SystemClock, millis};
 use crate::error::{LeaderHint, NotLeader, Overloaded, RequestError};
 use crate::limits;
 use crate::lock::{Outcome, Request};
-use crate::server::UnreadBytes;
+use crate::server::BacklogBytes;
 use crate::trace::{self, Trace};
 use crate::types::{ClusterId, Term};
 use crate::wire::{decode_request, encode_reply, memory_of_reply, pb, timeout_of};
@@ -62,7 +62,7 @@ struct QueuedReply {
     reply: pb::PipelineReply,
     kind: Kind,
     /// Counts the reply until it leaves the queue. `api/response.rs` then counts its encoded bytes.
-    _unread: UnreadBytes,
+    _unread: BacklogBytes,
 }
 
 /// How a request is counted.
@@ -260,7 +260,7 @@ struct PendingReply {
     id: u64,
     kind: Kind,
     /// `None` after the reply.
-    unread: Option<UnreadBytes>,
+    unread: Option<BacklogBytes>,
     queue: ReplyQueue,
 }
 

@@ -5,7 +5,7 @@ use crate::lock::{Holder, Listed};
 use crate::types::{Info, Permits};
 
 const MIB: usize = 1024 * 1024;
-const LIMIT_MIB: usize = limits::UNREAD_BYTES_MAX / MIB;
+const LIMIT_MIB: usize = limits::BACKLOG_BYTES_MAX / MIB;
 
 /// A reply of a little more than `mib`. Real ones are smaller, so the tests would need far more of them.
 fn large(mib: usize) -> Result<Outcome, RequestError> {

@@ -8,7 +8,7 @@
 //! hung clients could fill the port, and each burst of a healthy client would then close its connection. By age alone,
 //! one greedy client would close the connections of all slow ones.
 //!
-//! A connection counts as hung when its replies reach [`UNREAD_AGE_MAX`], even if its client reads slowly. If the port
+//! A connection counts as hung when its replies reach [`BACKLOG_AGE_MAX`], even if its client reads slowly. If the port
 //! is full and hung connections use over half of the limit, the port closes the largest hung connection first.
 //! Otherwise a thousand small ones could keep the port full for ever.
 //!
@@ -25,12 +25,12 @@ use std::time::Duration;
 use futures_util::task::AtomicWaker;
 
 use crate::clock::{Clock as _, SystemClock};
-use crate::limits::{UNREAD_AGE_MAX, UNREAD_BYTES_MAX, UNREAD_STEP_BYTES};
+use crate::limits::{BACKLOG_AGE_MAX, BACKLOG_BYTES_MAX, BACKLOG_STEP_BYTES};
 use crate::warning::RareWarning;
 
 /// The unread replies of all connections of a port.
 #[derive(Default)]
-pub(super) struct UnreadOfPort {
+pub(super) struct BacklogOfPort {
     table: Mutex<Table>,
     next_number: AtomicUsize,
     /// The number of connections that this limit has closed.
@@ -39,8 +39,8 @@ pub(super) struct UnreadOfPort {
 }
 
 /// The unread replies of one connection.
-pub(super) struct UnreadOfConnection {
-    port: Arc<UnreadOfPort>,
+pub(super) struct BacklogOfConnection {
+    port: Arc<BacklogOfPort>,
     number: usize,
     client: SocketAddr,
     bytes: AtomicUsize,
@@ -50,13 +50,13 @@ pub(super) struct UnreadOfConnection {
 }
 
 /// Counts the memory of one reply, until this is dropped.
-pub struct UnreadBytes {
+pub struct BacklogBytes {
     /// `None` at a port without the limit.
-    connection: Option<Arc<UnreadOfConnection>>,
+    connection: Option<Arc<BacklogOfConnection>>,
     bytes: usize,
 }
 
-/// The open connections with at least [`UNREAD_STEP_BYTES`], by their numbers.
+/// The open connections with at least [`BACKLOG_STEP_BYTES`], by their numbers.
 #[derive(Default)]
 struct Table {
     rows: BTreeMap<usize, Row>,
@@ -65,7 +65,7 @@ struct Table {
 }
 
 struct Row {
-    connection: Arc<UnreadOfConnection>,
+    connection: Arc<BacklogOfConnection>,
     /// Rounded down to whole steps.
     bytes: usize,
     /// When the client has last caught up: it had then read as many bytes as were unread at the previous such time.
@@ -75,9 +75,9 @@ struct Row {
     old_bytes: usize,
 }
 
-impl UnreadOfPort {
-    pub fn add_connection(self: &Arc<Self>, client: SocketAddr) -> Arc<UnreadOfConnection> {
-        Arc::new(UnreadOfConnection {
+impl BacklogOfPort {
+    pub fn add_connection(self: &Arc<Self>, client: SocketAddr) -> Arc<BacklogOfConnection> {
+        Arc::new(BacklogOfConnection {
             port: Arc::clone(self),
             number: self.next_number.fetch_add(1, Relaxed),
             client,
@@ -92,15 +92,15 @@ impl UnreadOfPort {
     }
 
     /// Reads the counter of a connection, and closes connections until the port is within its limit.
-    fn update(&self, connection: &Arc<UnreadOfConnection>, now: Duration) {
+    fn update(&self, connection: &Arc<BacklogOfConnection>, now: Duration) {
         let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
         table.update(connection, now);
-        while table.bytes > UNREAD_BYTES_MAX {
+        while table.bytes > BACKLOG_BYTES_MAX {
             let Row { connection, bytes, .. } = table.remove_worst(now);
             connection.must_close.store(true, Relaxed);
             connection.task.wake();
             self.disconnects.fetch_add(1, Relaxed);
-            let (client, kib, mib) = (connection.client, bytes >> 10, UNREAD_BYTES_MAX >> 20);
+            let (client, kib, mib) = (connection.client, bytes >> 10, BACKLOG_BYTES_MAX >> 20);
             self.warning.warn(
                 &SystemClock,
                 format_args!(
@@ -113,7 +113,7 @@ impl UnreadOfPort {
 }
 
 impl Table {
-    fn update(&mut self, connection: &Arc<UnreadOfConnection>, now: Duration) {
+    fn update(&mut self, connection: &Arc<BacklogOfConnection>, now: Duration) {
         let bytes = in_steps(connection.bytes.load(Relaxed));
         let (since, old_bytes) = match self.remove(connection.number) {
             Some(row)
@@ -141,13 +141,13 @@ impl Table {
     }
 
     fn remove_worst(&mut self, now: Duration) -> Row {
-        let age = |row: &Row| now.saturating_sub(row.since).min(UNREAD_AGE_MAX);
-        let is_hung = |row: &&Row| age(row) == UNREAD_AGE_MAX;
+        let age = |row: &Row| now.saturating_sub(row.since).min(BACKLOG_AGE_MAX);
+        let is_hung = |row: &&Row| age(row) == BACKLOG_AGE_MAX;
         let hung_bytes: usize = self.rows.values().filter(is_hung).map(|row| row.bytes).sum();
         let candidates = self
             .rows
             .values()
-            .filter(|row| is_hung(row) || hung_bytes <= UNREAD_BYTES_MAX / 2);
+            .filter(|row| is_hung(row) || hung_bytes <= BACKLOG_BYTES_MAX / 2);
         let weight = |row: &&Row| row.bytes as u128 * age(row).as_nanos();
         let worst = candidates.max_by_key(weight).map(|row| row.connection.number);
         worst
@@ -160,7 +160,7 @@ impl Table {
     }
 }
 
-impl UnreadOfConnection {
+impl BacklogOfConnection {
     /// Completes when the port needs the memory of this connection.
     pub fn poll_must_close(&self, context: &Context<'_>) -> Poll<()> {
         self.task.register(context.waker());
@@ -178,8 +178,8 @@ impl UnreadOfConnection {
     }
 }
 
-impl UnreadBytes {
-    pub(super) const fn new(connection: Option<Arc<UnreadOfConnection>>) -> Self {
+impl BacklogBytes {
+    pub(super) const fn new(connection: Option<Arc<BacklogOfConnection>>) -> Self {
         Self { connection, bytes: 0 }
     }
 
@@ -200,7 +200,7 @@ impl UnreadBytes {
     }
 }
 
-impl Drop for UnreadBytes {
+impl Drop for BacklogBytes {
     fn drop(&mut self) {
         if let Some(connection) = &self.connection {
             let before = connection.bytes.fetch_sub(self.bytes, Relaxed);
@@ -210,7 +210,7 @@ impl Drop for UnreadBytes {
 }
 
 const fn in_steps(bytes: usize) -> usize {
-    bytes - bytes % UNREAD_STEP_BYTES
+    bytes - bytes % BACKLOG_STEP_BYTES
 }
 
 #[cfg(test)]
@@ -219,12 +219,12 @@ mod tests {
 
     /// An update is (time in seconds, connection, unread bytes in percent of the limit).
     fn closed_after(updates: &[(u64, usize, usize)]) -> Vec<usize> {
-        let port = Arc::<UnreadOfPort>::default();
+        let port = Arc::<BacklogOfPort>::default();
         let connections = [0; 100].map(|_| port.add_connection(([127, 0, 0, 1], 1).into()));
         for &(second, number, percent) in updates {
             connections[number]
                 .bytes
-                .store(UNREAD_BYTES_MAX / 100 * percent, Relaxed);
+                .store(BACKLOG_BYTES_MAX / 100 * percent, Relaxed);
             port.update(&connections[number], Duration::from_secs(second));
         }
         Vec::from_iter((0..100).filter(|number| connections[*number].must_close.load(Relaxed)))
@@ -278,9 +278,9 @@ mod tests {
 
     #[test]
     fn the_port_forgets_a_connection_without_unread_replies() {
-        let port = Arc::<UnreadOfPort>::default();
-        let mut reply = UnreadBytes::new(Some(port.add_connection(([127, 0, 0, 1], 1).into())));
-        reply.add(UNREAD_BYTES_MAX);
+        let port = Arc::<BacklogOfPort>::default();
+        let mut reply = BacklogBytes::new(Some(port.add_connection(([127, 0, 0, 1], 1).into())));
+        reply.add(BACKLOG_BYTES_MAX);
         assert!(!reply.is_closing());
         drop(reply);
         assert_eq!(Arc::strong_count(&port), 1);
