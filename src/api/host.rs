@@ -20,7 +20,7 @@ pub fn of<B>(request: &Request<B>) -> Option<Authority> {
 /// Whether a web site may have sent this call. Browsers always name a host, and without TLS they use HTTP/1. So gRPC
 /// clients may use any name.
 pub fn may_be_rebound<B>(request: &Request<B>) -> bool {
-    is_http1(request)
+    is_http1(request.version())
         && request.headers().contains_key(HOST)
         && !of(request).is_some_and(|authority| is_ip_or_localhost(&authority))
 }

@@ -13,7 +13,6 @@ use futures_util::TryFutureExt as _;
 use futures_util::future::{Either, MapOk, Ready, TryJoin, ok, try_join};
 use http::header::{HeaderValue, WWW_AUTHENTICATE};
 use http::{Request, Response};
-use hyper::body::Body as _;
 use tokio::sync::{Semaphore, watch};
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -206,7 +205,7 @@ impl Port {
     }
 }
 
-/// The routes of a port, behind its authentication. The body of an unauthenticated call is not read.
+/// The routes of a port, behind its authentication. The body of an unauthenticated call is discarded.
 #[derive(Clone)]
 pub struct Guarded {
     port: Arc<Port>,
@@ -231,18 +230,20 @@ impl Service<Request<Body>> for Guarded {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let connection = ConnectionState::of(request.extensions());
+        let kind = CallKind::of(request.uri().path());
         let principal = match self.port.authenticate(&request) {
             Ok(principal) => principal,
             Err(denied) => {
                 let mut refusal = self.port.refuse(&request, denied);
-                if is_http1(&request) && !request.body().is_end_stream() {
-                    response::announce_close(&mut refusal);
+                // With HTTP/2, the refusal also arrives if the body is not read.
+                if is_http1(request.version()) {
+                    drop(RequestBody::wrap(request, &self.port, kind));
+                    response::announce_close(&mut refusal, &connection);
                 }
                 return Either::Right(ok(refusal));
             }
         };
-        let connection = ConnectionState::of(request.extensions());
-        let kind = CallKind::of(request.uri().path());
         let mut request = RequestBody::wrap(request, &self.port, kind);
         let counted = match kind {
             CallKind::Single => Ok(None),

@@ -1,17 +1,18 @@
-//! The body of an authenticated call. It must arrive in time, and is still read for a short time after the call ends.
+//! The body of a call. It must arrive in time, its memory counts until then, and it is still read for a short time after
+//! the call ends.
 //!
 //! A client keeps sending until it learns that its call is refused or has failed. If the node does not read these
-//! bytes, the connection may be closed:
+//! bytes, replies may be lost:
 //! - With HTTP/2, `h2` discards the frames of a dropped body, but counts them as unread for ever. After about 8,400
 //!   small frames, it closes the connection with all its other calls (see [`limits::CLIENT_STREAM_WINDOW_BYTES`]).
-//! - With HTTP/1.1, hyper closes the connection, while the client may already send its next request.
+//! - With HTTP/1, the system resets a closed connection that has unread bytes, maybe before the client reads its reply.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http::header::EXPECT;
+use futures_util::future::{MaybeDone, maybe_done};
 use http::{Request, Version};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
@@ -22,67 +23,82 @@ use super::grpc::status_of_late_body;
 use super::port::{CallKind, Port};
 use crate::clock::{BoxFuture, Clock};
 use crate::limits;
-use crate::server::ConnectionState;
+use crate::server::{BacklogBytes, ConnectionState};
 
 pub struct RequestBody {
     body: Body,
     port: Arc<Port>,
-    deadline: Deadline,
-    has_ended: bool,
-    http1: Option<Http1>,
-}
-
-struct Http1 {
     connection: ConnectionState,
-    /// The client has sent `Expect: 100-continue`.
-    expects_continue: bool,
+    version: Version,
+    /// `false` for a stream of requests. It may be idle for any time, and `--streams-max` limits its memory.
+    has_one_request: bool,
+    /// The memory of the call that is not in the backlog yet.
+    uncounted_bytes: usize,
+    /// Most bodies arrive with their headers. So this starts only when a read must wait.
+    wait: Option<Wait>,
+    has_ended: bool,
 }
 
-/// See [`limits::BODY_TIME_MAX`].
-enum Deadline {
-    Never,
-    /// Most bodies arrive with their headers. So the timer starts only when a read must wait.
-    NotStarted,
-    Started(BoxFuture<'static, ()>),
-    Passed,
+/// The wait for the rest of a request.
+struct Wait {
+    deadline: MaybeDone<BoxFuture<'static, ()>>,
+    backlog: BacklogBytes,
 }
 
-impl Deadline {
-    fn poll(&mut self, clock: &dyn Clock, context: &mut Context<'_>) -> Poll<()> {
-        loop {
-            *self = match self {
-                Self::Never => return Poll::Pending,
-                Self::NotStarted => Self::Started(clock.sleep(limits::BODY_TIME_MAX)),
-                Self::Started(timer) => {
-                    ready!(timer.as_mut().poll(context));
-                    Self::Passed
-                }
-                Self::Passed => return Poll::Ready(()),
-            };
-        }
+/// Sleeps twice, so that a pause of the node uses up only one half. After a pause, a single timer would end before the
+/// node has read the bodies that came in time.
+async fn deadline(clock: Arc<dyn Clock>) {
+    for _ in 0..2 {
+        clock.sleep(limits::BODY_TIME_MAX / 2).await;
     }
 }
 
-pub fn is_http1<B>(request: &Request<B>) -> bool {
-    request.version() != Version::HTTP_2
+/// The approximate memory of a call before its body arrives.
+fn memory_of_head(request: &Request<Body>) -> usize {
+    let headers = request.headers().iter();
+    let headers = headers.map(|(name, value)| limits::HEADER_COST_BYTES + name.as_str().len() + value.len());
+    let path = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
+    limits::CALL_COST_BYTES + path + headers.sum::<usize>()
+}
+
+pub fn is_http1(version: Version) -> bool {
+    version != Version::HTTP_2
 }
 
 impl RequestBody {
     pub fn wrap(request: Request<Body>, port: &Arc<Port>, kind: CallKind) -> Request<Self> {
-        let http1 = is_http1(&request).then(|| Http1 {
-            connection: ConnectionState::of(request.extensions()),
-            expects_continue: request.headers().contains_key(EXPECT),
-        });
+        let (connection, version) = (ConnectionState::of(request.extensions()), request.version());
+        let uncounted_bytes = memory_of_head(&request);
         request.map(|body| Self {
             body,
             port: Arc::clone(port),
-            http1,
+            connection,
+            version,
+            has_one_request: !matches!(kind, CallKind::Bidirectional),
+            uncounted_bytes,
+            wait: None,
             has_ended: false,
-            deadline: match kind {
-                CallKind::Bidirectional => Deadline::Never,
-                CallKind::Single | CallKind::ServerStream => Deadline::NotStarted,
-            },
         })
+    }
+
+    /// Counts what has arrived so far, and completes at the deadline.
+    fn poll_wait(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if !self.has_one_request {
+            return Poll::Pending;
+        }
+        let wait = self.wait.get_or_insert_with(|| Wait {
+            deadline: maybe_done(Box::pin(deadline(Arc::clone(&self.port.options.clock)))),
+            backlog: self.connection.new_request_counter(),
+        });
+        wait.backlog.add(std::mem::take(&mut self.uncounted_bytes));
+        Pin::new(&mut wait.deadline).poll(context)
+    }
+
+    /// With HTTP/1, the node cannot know where the next request begins if it has not read this one to its end.
+    fn close_http1_after_reply(&self) {
+        if is_http1(self.version) {
+            self.connection.close_after_reply(self.version);
+        }
     }
 }
 
@@ -92,18 +108,19 @@ impl HttpBody for RequestBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
-            let Self { deadline, port, .. } = &mut *self;
-            ready!(deadline.poll(&*port.options.clock, context));
+            ready!(self.poll_wait(context));
             return Poll::Ready(Some(Err(status_of_late_body())));
         };
         self.has_ended = !matches!(frame, Some(Ok(_)));
-        if let (Some(Err(_)), Some(http1)) = (&frame, &self.http1) {
-            http1.connection.close_after_reply();
+        match &frame {
+            Some(Ok(frame)) if self.has_one_request => self.uncounted_bytes += frame.data_ref().map_or(0, Bytes::len),
+            Some(Err(_)) => self.close_http1_after_reply(),
+            _ => {}
         }
         Poll::Ready(match frame {
             // tonic treats this code as the normal end of a body, and would execute the request that it has read.
-            // Bidirectional streams, which have no deadline, may end that way.
-            Some(Err(error)) if error.code() == Code::Cancelled && !matches!(self.deadline, Deadline::Never) => {
+            // A stream of requests may end that way.
+            Some(Err(error)) if error.code() == Code::Cancelled && self.has_one_request => {
                 Some(Err(Status::aborted("the client has cancelled the call")))
             }
             frame => frame,
@@ -125,12 +142,8 @@ impl Drop for RequestBody {
         if self.has_ended || self.body.is_end_stream() {
             return;
         }
-        if let Some(http1) = &self.http1
-            && (http1.expects_continue || matches!(self.deadline, Deadline::Passed))
-        {
-            // This client may never send the rest. Its next request must not be read as the body.
-            http1.connection.close_after_reply();
-        } else if !port.has_stopped() {
+        self.close_http1_after_reply();
+        if !port.has_stopped() {
             let (mut body, stopped) = (std::mem::take(&mut self.body), port.stopped());
             let timer = port.options.clock.sleep(limits::ENDED_CALL_READ_TIME_MAX);
             let discard = async move {

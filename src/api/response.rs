@@ -33,9 +33,7 @@ impl AsRef<[u8]> for Part {
 /// Wraps each part of the body. Takes the permit out of the response, if it has one. `stream` counts until the
 /// transport drops the body.
 pub fn finish(mut response: Response<Body>, connection: ConnectionState, stream: Option<OpenStream>) -> Response<Body> {
-    if connection.closes_after_reply() {
-        announce_close(&mut response);
-    }
+    announce_close(&mut response, &connection);
     let permit = response.extensions_mut().remove::<Permit>();
     let mut cost = CALL_COST_BYTES;
     let mut count = move |bytes: Bytes| {
@@ -59,11 +57,15 @@ pub fn finish(mut response: Response<Body>, connection: ConnectionState, stream:
     response.map(|body| Body::new(body.map_frame(of_frame)))
 }
 
-/// Tells a client of HTTP/1.1 to send its next request on a new connection. hyper then closes this one.
-pub fn announce_close(response: &mut Response<Body>) {
-    response
-        .headers_mut()
-        .insert(CONNECTION, HeaderValue::from_static("close"));
+/// If this is the last reply on a connection of HTTP/1, tells the client so. hyper then closes the connection.
+pub fn announce_close(response: &mut Response<Body>, connection: &ConnectionState) {
+    if let Some(version) = connection.last_call_version() {
+        // If hyper has to convert a reply to HTTP/1.0, it adds "keep-alive".
+        *response.version_mut() = version;
+        response
+            .headers_mut()
+            .insert(CONNECTION, HeaderValue::from_static("close"));
+    }
 }
 
 /// An error may repeat a long value of the request. Its text is UTF-8 with `%XX` escapes, and must stay valid.

@@ -55,7 +55,7 @@ pub fn route(server: impl Server) -> Router {
 pub fn route_with<S: Server>(mut server: S, finish: fn(&Uri, Response<Body>) -> Response<Body>) -> Router {
     let answer = move |request: Request| {
         // HTTP/1.1 has no pings, so nothing would end a stream whose client hangs.
-        if is_http1(&request) {
+        if is_http1(request.version()) {
             let refusal = (StatusCode::HTTP_VERSION_NOT_SUPPORTED, "gRPC needs HTTP/2\n");
             return Either::Left(ok(refusal.into_response().map(Body::new)));
         }

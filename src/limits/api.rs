@@ -72,18 +72,20 @@ pub const PAGE_BYTES_MAX: usize = 512 * 1024;
 /// The maximum number of lists that one connection has requested and not read, and the same for other large replies.
 /// Further calls wait, and are refused after their timeout.
 pub const CONNECTION_LARGE_REPLIES_MAX: usize = 32;
-/// The maximum memory of the replies that the clients of a node have not read, in bytes. Above it, the node closes
-/// connections with such replies.
+/// The maximum memory of the replies that the clients of a node have not read, in bytes, and separately of the requests
+/// that they have not finished. Above it, the node closes connections with such a backlog.
 pub const BACKLOG_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// The unread replies of a connection count in whole steps of this size. A connection with less is never closed.
+/// The backlog of a connection counts in whole steps of this size. A connection with less is never closed.
 pub const BACKLOG_STEP_BYTES: usize = 16 * 1024;
-/// A connection whose unread replies have this age counts as hung. The age grows no further; otherwise small old
-/// replies would outweigh those of a greedy client.
+/// A connection whose backlog has this age counts as hung. The age grows no further; otherwise a small old backlog
+/// would outweigh that of a greedy client.
 pub const BACKLOG_AGE_MAX: Duration = Duration::from_secs(10);
 /// The approximate memory that the transport needs for one part of a response body, without its bytes.
 pub const RESPONSE_PART_COST_BYTES: usize = 400;
-/// The approximate memory of a call, which counts with the first part of its response. The smallest reply of gRPC keeps
-/// a buffer of this size alive.
+/// The approximate memory of one header of a request, without its bytes.
+pub const HEADER_COST_BYTES: usize = 128;
+/// The approximate memory of a call. It counts with an unfinished request, and with the first part of a response. The
+/// smallest message of gRPC keeps a buffer of this size alive.
 pub const CALL_COST_BYTES: usize = 8 * 1024;
 /// The approximate memory of a reply that waits in a stream of Kahuna or etcd. These replies are all small.
 pub const STREAM_REPLY_COST_BYTES: usize = 1024;

@@ -1,23 +1,23 @@
-//! Limits the memory of the replies that the clients of a port have not read.
+//! Limits the memory that waits for the clients of a port: replies that they have not read, and requests that they have
+//! not finished. Each [`Kind`] has its own backlog, so that progress in one does not hide a hang in the other.
 //!
 //! Streams and connections have limits of their own, but their sum is far more than the memory of a machine. A node
-//! also cannot refuse a request early enough: it does not know the size of the reply, or whether the client will read
-//! it. So above the limit, the port closes one connection. Its client keeps its locks, and can connect again.
+//! also cannot refuse a call early enough: it does not know the sizes, or whether the client will hang. So above the
+//! limit, the port closes one connection. Its client keeps its locks, and can connect again.
 //!
-//! The port closes the connection with the greatest product of size and age of its unread replies. By size alone, many
-//! hung clients could fill the port, and each burst of a healthy client would then close its connection. By age alone,
-//! one greedy client would close the connections of all slow ones.
+//! The port closes the connection with the greatest product of size and age of its backlog. By size alone, many hung
+//! clients could fill the port, and each burst of a healthy client would then close its connection. By age alone, one
+//! greedy client would close the connections of all slow ones.
 //!
-//! A connection counts as hung when its replies reach [`BACKLOG_AGE_MAX`], even if its client reads slowly. If the port
-//! is full and hung connections use over half of the limit, the port closes the largest hung connection first.
+//! A connection counts as hung when its backlog reaches [`BACKLOG_AGE_MAX`], even if its client is only slow. If the
+//! port is full and hung connections use over half of the limit, the port closes the largest hung connection first.
 //! Otherwise a thousand small ones could keep the port full for ever.
 //!
-//! `api/response.rs` counts the bodies of all responses. A protocol with a long queue of replies must also count that
-//! queue, as `api/grpc/pipeline.rs` and `api/streams.rs` do. The port for peers has only the limits of each stream.
+//! The port for peers has only the limits of each stream.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -28,17 +28,42 @@ use crate::clock::{Clock as _, SystemClock};
 use crate::limits::{BACKLOG_AGE_MAX, BACKLOG_BYTES_MAX, BACKLOG_STEP_BYTES};
 use crate::warning::RareWarning;
 
-/// The unread replies of all connections of a port.
+#[derive(Clone, Copy)]
+pub(super) enum Kind {
+    /// `api/response.rs` counts the bodies of all responses. A protocol with a long queue of replies must also count
+    /// that queue, as `api/grpc/pipeline.rs` and `api/streams.rs` do.
+    UnreadReplies,
+    /// `api/request.rs` counts them.
+    UnfinishedRequests,
+}
+
+impl Kind {
+    /// The alerts tell operators to search the log for the name.
+    const fn name_and_likely_cause(self) -> (&'static str, &'static str) {
+        match self {
+            Self::UnreadReplies => ("unread replies", "sends requests faster than it reads"),
+            Self::UnfinishedRequests => ("unfinished requests", "starts calls without sending their whole body"),
+        }
+    }
+}
+
+/// For the metrics.
 #[derive(Default)]
+pub struct BacklogUsage {
+    pub bytes: usize,
+    /// The number of connections that the limit has closed.
+    pub disconnects: u64,
+}
+
+/// One backlog of all connections of a port.
 pub(super) struct BacklogOfPort {
+    kind: Kind,
     table: Mutex<Table>,
     next_number: AtomicUsize,
-    /// The number of connections that this limit has closed.
-    pub disconnects: AtomicU64,
     warning: RareWarning,
 }
 
-/// The unread replies of one connection.
+/// The part of one connection.
 pub(super) struct BacklogOfConnection {
     port: Arc<BacklogOfPort>,
     number: usize,
@@ -49,7 +74,7 @@ pub(super) struct BacklogOfConnection {
     task: AtomicWaker,
 }
 
-/// Counts the memory of one reply, until this is dropped.
+/// Counts the memory of one reply or request, until this is dropped.
 pub struct BacklogBytes {
     /// `None` at a port without the limit.
     connection: Option<Arc<BacklogOfConnection>>,
@@ -62,20 +87,30 @@ struct Table {
     rows: BTreeMap<usize, Row>,
     /// The sum of the rows.
     bytes: usize,
+    disconnects: u64,
 }
 
 struct Row {
     connection: Arc<BacklogOfConnection>,
     /// Rounded down to whole steps.
     bytes: usize,
-    /// When the client has last caught up: it had then read as many bytes as were unread at the previous such time.
-    /// So the replies of a client that keeps reading stay young, even if it always has some unread ones.
+    /// When the client has last caught up: it had then freed as many bytes as it had at the previous such time. So the
+    /// backlog of a client that makes progress stays young, even if it is never empty.
     since: Duration,
-    /// The bytes that the client must read to catch up again.
+    /// The bytes that the client must free to catch up again.
     old_bytes: usize,
 }
 
 impl BacklogOfPort {
+    pub fn new(kind: Kind) -> Arc<Self> {
+        Arc::new(Self {
+            kind,
+            table: Mutex::default(),
+            next_number: AtomicUsize::default(),
+            warning: RareWarning::default(),
+        })
+    }
+
     pub fn add_connection(self: &Arc<Self>, client: SocketAddr) -> Arc<BacklogOfConnection> {
         Arc::new(BacklogOfConnection {
             port: Arc::clone(self),
@@ -87,8 +122,9 @@ impl BacklogOfPort {
         })
     }
 
-    pub fn bytes(&self) -> usize {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner).bytes
+    pub fn usage(&self) -> BacklogUsage {
+        let Table { bytes, disconnects, .. } = *self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        BacklogUsage { bytes, disconnects }
     }
 
     /// Reads the counter of a connection, and closes connections until the port is within its limit.
@@ -99,13 +135,14 @@ impl BacklogOfPort {
             let Row { connection, bytes, .. } = table.remove_worst(now);
             connection.must_close.store(true, Relaxed);
             connection.task.wake();
-            self.disconnects.fetch_add(1, Relaxed);
+            table.disconnects += 1;
+            let (name, cause) = self.kind.name_and_likely_cause();
             let (client, kib, mib) = (connection.client, bytes >> 10, BACKLOG_BYTES_MAX >> 20);
             self.warning.warn(
                 &SystemClock,
                 format_args!(
-                    "closing the connection of {client}: it has {kib} KiB of unread replies, and the limit for all clients is {mib} MiB. \
-                     Check whether this client hangs, or sends requests faster than it reads"
+                    "closing the connection of {client}: it has {kib} KiB of {name}, and the limit for all clients is {mib} MiB. \
+                     Check whether this client hangs, or {cause}"
                 ),
             );
         }
@@ -117,10 +154,10 @@ impl Table {
         let bytes = in_steps(connection.bytes.load(Relaxed));
         let (since, old_bytes) = match self.remove(connection.number) {
             Some(row)
-                if let read = row.bytes.saturating_sub(bytes)
-                    && read < row.old_bytes =>
+                if let freed = row.bytes.saturating_sub(bytes)
+                    && freed < row.old_bytes =>
             {
-                (row.since, row.old_bytes - read)
+                (row.since, row.old_bytes - freed)
             }
             _ => (now, bytes),
         };
@@ -170,7 +207,7 @@ impl BacklogOfConnection {
         }
     }
 
-    /// Most replies stay within a step, and so need no mutex.
+    /// Most changes stay within a step, and so need no mutex.
     fn report_change(self: &Arc<Self>, before: usize, after: usize) {
         if in_steps(before) != in_steps(after) {
             self.port.update(self, SystemClock.now());
@@ -192,7 +229,7 @@ impl BacklogBytes {
         }
     }
 
-    /// Whether the connection is being closed, so that its client will never read this reply.
+    /// Whether the connection is being closed for this backlog.
     pub fn is_closing(&self) -> bool {
         self.connection
             .as_ref()
@@ -219,7 +256,7 @@ mod tests {
 
     /// An update is (time in seconds, connection, unread bytes in percent of the limit).
     fn closed_after(updates: &[(u64, usize, usize)]) -> Vec<usize> {
-        let port = Arc::<BacklogOfPort>::default();
+        let port = BacklogOfPort::new(Kind::UnreadReplies);
         let connections = [0; 100].map(|_| port.add_connection(([127, 0, 0, 1], 1).into()));
         for &(second, number, percent) in updates {
             connections[number]
@@ -278,7 +315,7 @@ mod tests {
 
     #[test]
     fn the_port_forgets_a_connection_without_unread_replies() {
-        let port = Arc::<BacklogOfPort>::default();
+        let port = BacklogOfPort::new(Kind::UnreadReplies);
         let mut reply = BacklogBytes::new(Some(port.add_connection(([127, 0, 0, 1], 1).into())));
         reply.add(BACKLOG_BYTES_MAX);
         assert!(!reply.is_closing());

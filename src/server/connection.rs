@@ -79,7 +79,7 @@ impl Connection {
         }
     }
 
-    /// Checks the unread replies and the deadline, and continues the handshake.
+    /// Checks the backlogs and the deadline, and continues the handshake.
     fn poll_stream(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Stream>>> {
         if self.state.poll_must_close(context).is_ready() {
             self.phase = Phase::Failed;

@@ -1,16 +1,17 @@
-//! The limits that all connections of the port for clients share: open streams and unread replies.
+//! The limits that all connections of the port for clients share: open streams and backlogs.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll};
 
-use super::backlog::{BacklogOfConnection, BacklogOfPort};
+use super::backlog::{BacklogOfConnection, BacklogOfPort, BacklogUsage, Kind};
 use super::open_streams::{OpenStream, StreamsOfPort, TooManyStreams};
 
 /// Cheap to clone.
 #[derive(Clone)]
 pub(super) struct PortLimits {
     unread: Arc<BacklogOfPort>,
+    unfinished: Arc<BacklogOfPort>,
     streams: Arc<StreamsOfPort>,
 }
 
@@ -19,6 +20,7 @@ pub(super) struct ConnectionLimits {
     port: PortLimits,
     client: SocketAddr,
     pub unread: Arc<BacklogOfConnection>,
+    pub unfinished: Arc<BacklogOfConnection>,
 }
 
 /// The current usage of the port's limits, for the metrics.
@@ -27,22 +29,26 @@ pub struct PortUsage {
     pub open_streams: usize,
     pub streams_max: usize,
     pub refused_streams: u64,
-    pub unread_bytes: usize,
-    /// The connections that were closed for their unread replies.
-    pub unread_disconnects: u64,
+    pub unread: BacklogUsage,
+    pub unfinished: BacklogUsage,
 }
 
 impl PortLimits {
     pub fn new(streams_max: usize) -> Self {
         Self {
-            unread: Arc::default(),
+            unread: BacklogOfPort::new(Kind::UnreadReplies),
+            unfinished: BacklogOfPort::new(Kind::UnfinishedRequests),
             streams: StreamsOfPort::new(streams_max),
         }
     }
 
     pub fn add_connection(&self, client: SocketAddr) -> ConnectionLimits {
-        let (port, unread) = (self.clone(), self.unread.add_connection(client));
-        ConnectionLimits { port, client, unread }
+        ConnectionLimits {
+            port: self.clone(),
+            client,
+            unread: self.unread.add_connection(client),
+            unfinished: self.unfinished.add_connection(client),
+        }
     }
 }
 
@@ -51,14 +57,22 @@ impl ConnectionLimits {
         self.port.streams.open_stream(self.client)
     }
 
+    pub fn poll_must_close(&self, context: &Context<'_>) -> Poll<()> {
+        match self.unread.poll_must_close(context) {
+            Poll::Pending => self.unfinished.poll_must_close(context),
+            ready @ Poll::Ready(()) => ready,
+        }
+    }
+
     pub fn port_usage(&self) -> PortUsage {
-        let (unread_bytes, streams) = (self.port.unread.bytes(), self.port.streams.counts());
+        let (unread, unfinished) = (self.port.unread.usage(), self.port.unfinished.usage());
+        let streams = self.port.streams.counts();
         PortUsage {
             open_streams: streams.open,
             streams_max: streams.max,
             refused_streams: streams.refused,
-            unread_bytes,
-            unread_disconnects: self.port.unread.disconnects.load(Relaxed),
+            unread,
+            unfinished,
         }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
 
+use http::Version;
 use http::header::{AUTHORIZATION, HeaderMap};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -23,7 +24,7 @@ struct Shared {
     /// `None` for a peer: its connection carries the requests of many clients.
     limits: Option<ConnectionLimits>,
     is_introduced: AtomicBool,
-    closes_after_reply: AtomicBool,
+    last_call_version: OnceLock<Version>,
     /// The last authentication of each identity. A proxy may use one connection for several.
     clients: Mutex<BTreeMap<Identity, Arc<Authenticated>>>,
     /// The refused calls since the last authenticated one.
@@ -84,14 +85,14 @@ impl ConnectionState {
         self.0.is_introduced.load(Relaxed) || self.clients().values().any(|client| client.access().is_ok())
     }
 
-    /// Makes the reply to the current call the last one. Only for HTTP/1.1, which has one call at a time.
-    pub fn close_after_reply(&self) {
-        self.0.closes_after_reply.store(true, Relaxed);
+    /// Makes the current call the last one. Only for HTTP/1, which has one call at a time.
+    pub fn close_after_reply(&self, version: Version) {
+        self.0.last_call_version.get_or_init(|| version);
     }
 
-    /// Whether [`Self::close_after_reply`] was called.
-    pub fn closes_after_reply(&self) -> bool {
-        self.0.closes_after_reply.load(Relaxed)
+    /// `None` before [`Self::close_after_reply`].
+    pub fn last_call_version(&self) -> Option<Version> {
+        self.0.last_call_version.get().copied()
     }
 
     /// Counts a call of an unknown client.
@@ -134,6 +135,11 @@ impl ConnectionState {
         BacklogBytes::new(self.0.limits.as_ref().map(|limits| Arc::clone(&limits.unread)))
     }
 
+    /// The same for one unfinished request.
+    pub fn new_request_counter(&self) -> BacklogBytes {
+        BacklogBytes::new(self.0.limits.as_ref().map(|limits| Arc::clone(&limits.unfinished)))
+    }
+
     /// Counts a gRPC stream towards `--streams-max`. `None` for a peer, whose streams do not count.
     pub fn open_stream(&self) -> Result<Option<OpenStream>, TooManyStreams> {
         self.0.limits.as_ref().map(ConnectionLimits::open_stream).transpose()
@@ -148,12 +154,12 @@ impl ConnectionState {
             .unwrap_or_default()
     }
 
-    /// Completes when the port needs the memory of this connection's unread replies.
+    /// Completes when the port needs the memory of one of this connection's backlogs.
     pub(super) fn poll_must_close(&self, context: &Context<'_>) -> Poll<()> {
         self.0
             .limits
             .as_ref()
-            .map_or(Poll::Pending, |limits| limits.unread.poll_must_close(context))
+            .map_or(Poll::Pending, |limits| limits.poll_must_close(context))
     }
 
     fn clients(&self) -> MutexGuard<'_, BTreeMap<Identity, Arc<Authenticated>>> {

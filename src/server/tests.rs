@@ -1,5 +1,7 @@
 //! Tests of the accept loop over loopback sockets.
 
+use std::task::{Context, Waker};
+
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -96,12 +98,29 @@ fn the_usage_of_a_port_shows_unread_replies_and_the_connections_closed_for_them(
     let (connection, mut reply) = ConnectionState::with_room_for_unread(1);
     let before = connection.port_usage();
     assert_eq!(
-        (before.unread_bytes, before.unread_disconnects),
+        (before.unread.bytes, before.unread.disconnects),
         (limits::BACKLOG_BYTES_MAX, 0)
     );
     reply.add(1);
     let after = connection.port_usage();
-    assert_eq!((after.unread_bytes, after.unread_disconnects), (0, 1));
+    assert_eq!((after.unread.bytes, after.unread.disconnects), (0, 1));
+}
+
+#[test]
+fn unfinished_requests_have_their_own_limit_which_closes_the_connection() {
+    let (connection, _replies) = ConnectionState::with_room_for_unread(1);
+    let must_close = || {
+        connection
+            .poll_must_close(&Context::from_waker(Waker::noop()))
+            .is_ready()
+    };
+    let mut requests = connection.new_request_counter();
+    requests.add(limits::BACKLOG_BYTES_MAX);
+    assert!(!must_close());
+    requests.add(limits::BACKLOG_STEP_BYTES);
+    assert!(must_close());
+    let usage = connection.port_usage();
+    assert_eq!((usage.unfinished.disconnects, usage.unread.disconnects), (1, 0));
 }
 
 impl ConnectionState {

@@ -45,6 +45,7 @@ CASES = {
     "ManyStreams": (6, {"kapu_open_streams": (40, 60), "kapu_max_streams": (100, 100)}),
     "StreamsRefused": (3, {"kapu_refused_streams_total": (9, "0+1")}),
     "UnreadReplies": (3, {"kapu_unread_disconnects_total": (9, "0+1")}),
+    "UnfinishedRequests": (3, {"kapu_unfinished_disconnects_total": (9, "0+1")}),
     "CertificateEndsSoon": (
         6,
         {"kapu_certificate_expiry_timestamp_seconds": (4 * DAY, 2 * DAY), 'kapu_node_warning topic="certificate_ends"': (1, 1)},

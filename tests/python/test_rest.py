@@ -599,3 +599,11 @@ def test_a_refusal_that_leaves_a_body_unread_announces_the_close(follower):
     for body, expected in (b"{}", "close"), (b"", None):
         reply = follower.send_once("POST", "/v1/lock", data=body, headers={"Host": "other.example"})
         assert (reply.status_code, reply.headers.get("Connection")) == (403, expected)
+
+
+def test_the_refusal_of_an_unknown_client_is_not_lost_behind_its_body(follower):
+    """Symptom: the node closed the connection with unread bytes, so the client got a reset in place of the reply."""
+    request = b"POST /v1/lock HTTP/1.1\r\nHost: other.example\r\nContent-Length: 50000\r\n\r\n" + bytes(50_000)
+    with socket.create_connection(follower.address.split(":"), TIMEOUT) as client, client.makefile("rb") as reply:
+        client.sendall(request)
+        assert reply.read().startswith(b"HTTP/1.1 403")

@@ -345,12 +345,22 @@ fn add_port(out: &mut Registry, usage: &PortUsage) {
     out.register(
         "kapu_unread_bytes",
         "Memory of the replies that clients have not read",
-        gauge(usage.unread_bytes),
+        gauge(usage.unread.bytes),
     );
     out.register(
         "kapu_unread_disconnects",
         "Connections that this node has closed because of their unread replies",
-        ConstCounter::new(usage.unread_disconnects),
+        ConstCounter::new(usage.unread.disconnects),
+    );
+    out.register(
+        "kapu_unfinished_bytes",
+        "Memory of the requests that clients have not sent completely",
+        gauge(usage.unfinished.bytes),
+    );
+    out.register(
+        "kapu_unfinished_disconnects",
+        "Connections that this node has closed because of their unfinished requests",
+        ConstCounter::new(usage.unfinished.disconnects),
     );
 }
 

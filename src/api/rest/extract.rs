@@ -2,12 +2,14 @@
 
 use std::error::Error;
 
-use axum::body::{Body, to_bytes};
+use axum::BoxError;
+use axum::body::Body;
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, ORIGIN};
 use http::request::Parts;
+use http_body_util::{BodyExt as _, Limited};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize as _, Deserializer, Serialize};
 use serde_json::Value;
@@ -55,9 +57,9 @@ pub async fn read(request: Request) -> Result<Bytes, Problem> {
              open it there, or send the call without the header Origin",
         ));
     }
-    to_bytes(request.into_body(), BODY_BYTES_MAX).await.map_err(|error| {
-        let cause = describe(&error);
-        match Status::from_error(error.into()).code() {
+    copy_body(request.into_body()).await.map_err(|error| {
+        let cause = describe(&*error);
+        match Status::from_error(error).code() {
             // The deadline of `RequestBody`.
             Code::Unavailable => Problem::new(Kind::Unavailable, cause),
             _ => Problem::new(
@@ -66,6 +68,15 @@ pub async fn read(request: Request) -> Result<Bytes, Problem> {
             ),
         }
     })
+}
+
+/// Drops each frame at once, unlike axum's `to_bytes`. A frame of one byte keeps a whole buffer of the transport alive.
+async fn copy_body(body: Body) -> Result<Bytes, BoxError> {
+    let (mut body, mut bytes) = (Limited::new(body, BODY_BYTES_MAX), Vec::new());
+    while let Some(frame) = body.frame().await {
+        bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
+    }
+    Ok(bytes.into())
 }
 
 /// The origin of the web page of this node; `None` if it may belong to another site.

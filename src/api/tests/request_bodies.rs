@@ -1,10 +1,17 @@
 //! Tests of request bodies that arrive late, or never.
 
+use bytes::Bytes;
+use futures_util::future::join_all;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use http_body_util::BodyExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::entry_points::grpc_methods;
 use super::*;
+
+const GET: &str = "/kapu.v1.LockService/Get";
+/// Its request for the resource "a", after the prefix of gRPC.
+const GET_OF_A: &str = "\0\0\0\0\x03\x0a\x01a";
 
 /// A body that the test writes. The channel has room for one frame.
 fn open_body() -> (mpsc::Sender<Result<&'static str, Status>>, Body) {
@@ -16,13 +23,24 @@ fn open_body() -> (mpsc::Sender<Result<&'static str, Status>>, Body) {
 }
 
 /// Returns the status, and whether the client may use the connection again.
-async fn send_http1(port: &Guarded, request: http::request::Builder, body: Body) -> (u16, bool) {
-    let request = request.extension(ConnectionState::default()).body(body).unwrap();
+async fn send_http1(port: &Guarded, path: &str, body: Body) -> (u16, bool) {
+    let request = http::Request::post(path)
+        .extension(ConnectionState::default())
+        .body(body)
+        .unwrap();
     let response = port.clone().oneshot(request).await.unwrap();
     (
         response.status().as_u16(),
         !response.headers().contains_key("connection"),
     )
+}
+
+async fn read_until_closed(request: &str) -> String {
+    let served = start().await;
+    let (mut stream, mut reply) = (TcpStream::connect(served.address).await.unwrap(), String::new());
+    stream.write_all(request.as_bytes()).await.unwrap();
+    stream.read_to_string(&mut reply).await.unwrap();
+    reply
 }
 
 /// Symptom: such calls stayed open for ever, and no limit of the node counted them.
@@ -118,38 +136,38 @@ async fn the_late_requests_of_a_failed_stream_are_read_until_the_node_stops() {
     assert!(late.send(Ok("request")).await.is_err());
 }
 
-/// Symptom: the request after a POST to a wrong path sometimes found its HTTP/1.1 connection closed.
+/// Symptom: if a client omitted the body after an early reply, its next request was read in place of that body.
 #[tokio::test(start_paused = true)]
-async fn a_late_body_of_http_1_is_read_unless_the_client_may_omit_it() {
+async fn an_early_reply_of_http_1_is_the_last_one_and_the_late_body_is_read() {
     let (port, _stop) = port_of(Double::unused());
-    for (header, value, is_read) in [("accept", "*/*", true), ("expect", "100-continue", false)] {
+    for (path, status) in [("/wrong", 404), ("/v1/lock", 503)] {
         let (late, body) = open_body();
-        let request = http::Request::post("/wrong").header(header, value);
-        assert_eq!(send_http1(&port, request, body).await, (404, is_read));
+        assert_eq!(send_http1(&port, path, body).await, (status, false));
         for _ in 0..3 {
-            assert_eq!(late.send(Ok("part")).await.is_ok(), is_read, "{header}");
+            late.send(Ok("part")).await.unwrap();
         }
     }
+    assert_eq!(send_http1(&port, "/wrong", Body::empty()).await, (404, true));
+    assert_eq!(
+        send_http1(&port, "/v1/lock", Body::new("{}".to_owned())).await,
+        (400, true)
+    );
 }
 
-/// Symptom: a retry on the same connection was read as the rest of the old body.
-#[tokio::test(start_paused = true)]
-async fn a_body_of_http_1_is_not_read_after_its_deadline() {
-    let ((port, _stop), (late, body)) = (port_of(Double::unused()), open_body());
-    assert_eq!(
-        send_http1(&port, http::Request::post("/v1/lock"), body).await,
-        (503, false)
+/// Symptom: the reply said "close, keep-alive".
+#[tokio::test]
+async fn an_early_reply_also_closes_a_connection_of_http_1_0() {
+    let reply =
+        read_until_closed("POST /wrong HTTP/1.0\r\nConnection: keep-alive\r\nContent-Length: 2\r\n\r\n{}").await;
+    assert!(
+        reply.contains("connection: close\r\n") && !reply.contains("keep-alive"),
+        "{reply}"
     );
-    assert!(late.is_closed());
 }
 
 #[tokio::test]
 async fn the_error_for_a_broken_body_names_the_cause() {
-    let served = start().await;
-    let (mut stream, mut reply) = (TcpStream::connect(served.address).await.unwrap(), String::new());
-    let request = b"POST /v1/lock HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n";
-    stream.write_all(request).await.unwrap();
-    stream.read_to_string(&mut reply).await.unwrap();
+    let reply = read_until_closed("POST /v1/lock HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n").await;
     assert!(reply.contains("connection: close"), "{reply}");
     assert!(
         reply.starts_with("HTTP/1.1 400") && reply.contains("chunk size"),
@@ -163,15 +181,79 @@ async fn a_cancellation_does_not_execute_an_unfinished_request() {
     for (end, is_executed) in [(Ok(""), true), (Err(Status::cancelled("reset")), false)] {
         let (double, asked) = mpsc::unbounded_channel();
         let (port, _stop) = port_of(Double::new(double));
-        // `Get` of the resource "a", after the prefix of gRPC.
-        let frames = tokio_stream::iter([Ok("\0\0\0\0\x03\x0a\x01a"), end]);
+        let frames = tokio_stream::iter([Ok(GET_OF_A), end]);
         let body = Body::new(axum::body::Body::from_stream(frames));
-        let path = "/kapu.v1.LockService/Get";
         within(
             Duration::from_secs(1),
-            send(&port, &ConnectionState::default(), path, body),
+            send(&port, &ConnectionState::default(), GET, body),
         )
         .await;
         assert_eq!(!asked.is_empty(), is_executed);
     }
+}
+
+/// A body that hangs after its first part.
+fn unfinished_body(part: impl Into<Bytes>) -> Body {
+    let frames = stream::iter([Ok::<_, Status>(part.into())]).chain(stream::pending());
+    Body::new(axum::body::Body::from_stream(frames))
+}
+
+/// Symptom: 9,000 unfinished REST requests took 1 GiB, and so did 120,000 gRPC calls without a message.
+#[tokio::test(start_paused = true)]
+async fn unfinished_requests_count_until_their_calls_end() {
+    let (port, _stop) = port_of(Double::unused());
+    for (path, bytes) in [("/v1/lock", limits::BODY_BYTES_MAX), ("/Locker/TryLock", 0)] {
+        let connection = ConnectionState::at_port_full_of_streams();
+        let call = |()| send(&port, &connection, path, unfinished_body(vec![b' '; bytes]));
+        let mut calls = join_all([(); 100].map(call));
+        assert!(within(Duration::from_secs(1), &mut calls).await.is_none());
+        let for_each_call = connection.port_usage().unfinished.bytes / 100;
+        assert!(
+            for_each_call.abs_diff(limits::CALL_COST_BYTES + bytes) < 512,
+            "{path}: {for_each_call}"
+        );
+        calls.await;
+        assert_eq!(connection.port_usage().unfinished.bytes, 0, "{path}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_complete_request_does_not_count_while_it_waits_for_its_reply() {
+    let (double, mut asked) = mpsc::unbounded_channel();
+    let ((port, _stop), connection) = (port_of(Double::new(double)), ConnectionState::at_port_full_of_streams());
+    let mut others = connection.new_request_counter();
+    others.add(limits::BACKLOG_STEP_BYTES - 1);
+    for (path, request) in [(GET, GET_OF_A), ("/v1/locks/get-info", r#"{"resource": "a"}"#)] {
+        let (frames, body) = open_body();
+        frames.send(Ok(request)).await.unwrap();
+        let mut call = Box::pin(send(&port, &connection, path, body));
+        within(Duration::from_secs(1), &mut call).await;
+        assert_ne!(connection.port_usage().unfinished.bytes, 0);
+        drop(frames);
+        assert!(within(Duration::from_secs(1), &mut call).await.is_none() && asked.try_recv().is_ok());
+        assert_eq!(connection.port_usage().unfinished.bytes, 0);
+    }
+}
+
+/// Symptom: one body of 60,000 frames with one byte each took 490 MiB.
+#[tokio::test(start_paused = true)]
+async fn an_unfinished_body_keeps_no_buffer_of_the_transport() {
+    let ((port, _stop), connection) = (port_of(Double::unused()), ConnectionState::default());
+    for path in ["/v1/lock", GET] {
+        let buffer = Bytes::from(vec![0; 1024]);
+        let mut call = Box::pin(send(&port, &connection, path, unfinished_body(buffer.slice(..1))));
+        assert!(within(Duration::from_secs(1), &mut call).await.is_none());
+        assert!(buffer.is_unique(), "{path}");
+    }
+}
+
+/// Symptom: after SIGSTOP and SIGCONT, a node refused the bodies that had reached its sockets in time.
+#[tokio::test(start_paused = true)]
+async fn a_pause_of_the_node_does_not_use_up_the_time_for_a_body() {
+    let ((port, _stop), connection) = (port_of(Double::unused()), ConnectionState::default());
+    let mut call = Box::pin(send(&port, &connection, "/v1/lock", unfinished_body("")));
+    assert!(call.as_mut().now_or_never().is_none());
+    paused::clock().sleep(6 * limits::BODY_TIME_MAX).await;
+    assert!(within(Duration::from_secs(1), &mut call).await.is_none());
+    assert_eq!(call.await.status(), 503);
 }

@@ -171,6 +171,13 @@ groups:
           summary: "{{ $labels.instance }} has disconnected clients that did not read their replies in time."
           description: "Search the node's log for `unread replies`. Check whether the named client hangs, or sends requests faster than it reads."
 
+      - alert: KapuUnfinishedRequests
+        expr: increase(kapu_unfinished_disconnects_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has disconnected clients whose unfinished requests took too much memory."
+          description: "Search the node's log for `unfinished requests`. Check whether the named client hangs, or starts calls without sending their whole body."
+
       - alert: KapuCertificateEndsSoon
         expr: kapu_certificate_expiry_timestamp_seconds - time() < 3 * 86400 and on (job, instance) kapu_node_warning{topic="certificate_ends"} == 1
         for: 5m

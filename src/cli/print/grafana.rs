@@ -21,7 +21,7 @@ enum Panel {
 use Panel::{Lines, Number, Problem, Rate, Row, Times};
 
 #[rustfmt::skip]
-const PANELS: [(&str, Panel); 37] = [
+const PANELS: [(&str, Panel); 39] = [
     ("Nodes down", Problem("sum(1 - up{@})")),
     ("Partitions without a leader", Problem("max(kapu_leaderless_partitions{@})")),
     ("Partitions that lack a replica", Problem("min(kapu_degraded_partitions{@})")),
@@ -59,6 +59,8 @@ const PANELS: [(&str, Panel); 37] = [
     ("Refused gRPC streams", Rate("ops", "instance", "kapu_refused_streams_total{@}")),
     ("Unread replies", Lines("bytes", "instance", "kapu_unread_bytes{@}")),
     ("Disconnects for unread replies", Rate("ops", "instance", "kapu_unread_disconnects_total{@}")),
+    ("Unfinished requests", Lines("bytes", "instance", "kapu_unfinished_bytes{@}")),
+    ("Disconnects for unfinished requests", Rate("ops", "instance", "kapu_unfinished_disconnects_total{@}")),
 ];
 
 const SELECTED: &str = r#"job="$job",instance=~"$instance""#;
