@@ -18,6 +18,9 @@ pub struct TryLockResponse {
     pub r#type: i32,
     #[prost(int64, tag = "3")]
     pub fencing_token: i64,
+    /// The reason of an error, for people. Only kapu sends it.
+    #[prost(string, optional, tag = "1000")]
+    pub detail: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExtendLockRequest {
@@ -38,6 +41,9 @@ pub struct ExtendLockResponse {
     pub r#type: i32,
     #[prost(int64, tag = "3")]
     pub fencing_token: i64,
+    /// The reason of an error, for people. Only kapu sends it.
+    #[prost(string, optional, tag = "1000")]
+    pub detail: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UnlockRequest {
@@ -54,6 +60,9 @@ pub struct UnlockResponse {
     pub served_from: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(enumeration = "ResponseType", tag = "2")]
     pub r#type: i32,
+    /// The reason of an error, for people. Only kapu sends it.
+    #[prost(string, optional, tag = "1000")]
+    pub detail: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetLockRequest {
@@ -78,6 +87,9 @@ pub struct GetLockResponse {
     pub expires_counter: u32,
     #[prost(int64, tag = "7")]
     pub fencing_token: i64,
+    /// The reason of an error, for people. Only kapu sends it.
+    #[prost(string, optional, tag = "1000")]
+    pub detail: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BatchClientLockRequest {

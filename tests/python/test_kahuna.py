@@ -5,6 +5,7 @@ import time
 import grpc
 import kahuna_pb2 as kahuna
 import pytest
+from google.protobuf.unknown_fields import UnknownFieldSet
 
 from kahuna_client import GrpcLocker, HttpLocker
 from nodes import LONG_MS, TIMEOUT, poll
@@ -150,6 +151,15 @@ def test_invalid_input_over_rest_has_a_reason(follower, name, wrong, words):
     body = {"resource": name, "owner": "bWU=", "expiresMs": LONG_MS, **wrong}
     reply = follower.post("/v1/locks/try-lock", **body).json()
     assert reply["type"] == kahuna.INVALID_INPUT and words in reply["detail"] and len(reply["detail"]) <= 303
+
+
+def test_invalid_input_over_grpc_has_a_reason_in_a_field_that_kahuna_ignores(follower):
+    locker = GrpcLocker(follower)
+    replies = [call("", b"a") for call in (locker.lock, locker.extend, locker.unlock)] + [locker.get("")]
+    replies.append(locker.batch([kahuna.BatchClientLockRequest(Type=1)])[0].TryLock)
+    for reply in replies:
+        (detail,) = UnknownFieldSet(reply)
+        assert (reply.Type, detail.field_number) == (kahuna.INVALID_INPUT, 1000) and b"resource" in detail.data
 
 
 def test_the_case_of_a_field_does_not_matter_over_rest(follower, name):

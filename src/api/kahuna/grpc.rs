@@ -8,7 +8,7 @@ use super::pb::batch_client_lock_request::Payload as Asked;
 use super::pb::batch_client_lock_response::Payload as Answer;
 use super::pb::locker_server::{Locker, LockerServer};
 use super::pb::{self, BatchType};
-use super::{Call, Failure, Operation, Reply, reply};
+use super::{Call, Operation, Reply};
 use crate::api::entrance::{Entrance, Replies};
 use crate::api::grpc::timeout_of;
 use crate::api::services::route;
@@ -20,11 +20,6 @@ pub fn router() -> Router {
 }
 
 struct LockerApi;
-
-fn without_reason(Failure(kind, reason): Failure) -> Reply {
-    tracing::debug!("a call of Kahuna gets the type {}: {reason}", kind.as_str_name());
-    reply(kind)
-}
 
 /// One request of a batch, as a call of the same sender.
 fn single<T>(entrance: Entrance, message: T) -> Request<T> {
@@ -79,10 +74,11 @@ impl Locker for LockerApi {
             expires_ms: request.expires_ms,
             durability: request.durability,
         };
-        let reply = call.answer(&entrance, timeout).await.unwrap_or_else(without_reason);
+        let reply = call.answer(&entrance, timeout).await.unwrap_or_else(Reply::from);
         Ok(Response::new(pb::TryLockResponse {
             served_from: reply.served_from,
             r#type: reply.r#type,
+            detail: reply.detail,
             fencing_token: reply.fencing_token,
         }))
     }
@@ -100,10 +96,11 @@ impl Locker for LockerApi {
             expires_ms: request.expires_ms,
             durability: request.durability,
         };
-        let reply = call.answer(&entrance, timeout).await.unwrap_or_else(without_reason);
+        let reply = call.answer(&entrance, timeout).await.unwrap_or_else(Reply::from);
         Ok(Response::new(pb::ExtendLockResponse {
             served_from: reply.served_from,
             r#type: reply.r#type,
+            detail: reply.detail,
             fencing_token: reply.fencing_token,
         }))
     }
@@ -118,10 +115,11 @@ impl Locker for LockerApi {
             expires_ms: 0,
             durability: request.durability,
         };
-        let reply = call.answer(&entrance, timeout).await.unwrap_or_else(without_reason);
+        let reply = call.answer(&entrance, timeout).await.unwrap_or_else(Reply::from);
         Ok(Response::new(pb::UnlockResponse {
             served_from: reply.served_from,
             r#type: reply.r#type,
+            detail: reply.detail,
         }))
     }
 
@@ -136,7 +134,7 @@ impl Locker for LockerApi {
             durability: request.durability,
         };
         Ok(Response::new(
-            call.answer(&entrance, timeout).await.unwrap_or_else(without_reason),
+            call.answer(&entrance, timeout).await.unwrap_or_else(Reply::from),
         ))
     }
 

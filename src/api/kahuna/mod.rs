@@ -25,6 +25,9 @@ mod pb {
 /// An ephemeral lock is kapu's lock with this text before its name.
 pub const EPHEMERAL_PREFIX: &str = ".ephemeral/";
 
+/// A reason may repeat a value of the request. Only this many of its characters are sent.
+const REASON_CHARS_MAX: usize = 300;
+
 pub fn router() -> axum::Router {
     grpc::router().merge(rest::router())
 }
@@ -50,7 +53,7 @@ struct Call<'a> {
 /// The response to `GetLock` has the fields of all others.
 type Reply = pb::GetLockResponse;
 
-/// A call without an outcome: the type of its response, and the reason, for which the protocol has no field.
+/// A call without an outcome: the type of its response, and the reason.
 struct Failure(ResponseType, String);
 
 impl Failure {
@@ -76,6 +79,26 @@ impl From<RequestError> for Failure {
         };
         Self(kind, error.to_string())
     }
+}
+
+impl From<Failure> for Reply {
+    fn from(Failure(kind, reason): Failure) -> Self {
+        tracing::debug!("a call of Kahuna gets the type {}: {reason}", kind.as_str_name());
+        Self {
+            detail: Some(shorten(reason)),
+            ..reply(kind)
+        }
+    }
+}
+
+/// Removes the middle of a long reason, because its end says what to do.
+fn shorten(reason: String) -> String {
+    let (chars, half) = (reason.chars().count(), REASON_CHARS_MAX / 2);
+    if chars <= REASON_CHARS_MAX {
+        return reason;
+    }
+    let (start, end) = (reason.chars().take(half), reason.chars().skip(chars - half));
+    start.chain("...".chars()).chain(end).collect()
 }
 
 impl Call<'_> {

@@ -10,12 +10,9 @@ use serde::de::{DeserializeOwned, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
-use super::{Call, Failure, Operation, Reply, reply};
+use super::{Call, Failure, Operation, Reply, ResponseType};
 use crate::api::Entrance;
 use crate::api::rest::{Json, Kind, Problem, parse, read, read_headers};
-
-/// A reason may repeat a value of the request. Only this many of its characters are sent.
-const REASON_CHARS_MAX: usize = 300;
 
 /// All fields that [`execute`] reads.
 const FIELDS: [&str; 5] = ["resource", "owner", "lockId", "expiresMs", "durability"];
@@ -122,20 +119,12 @@ fn route(operation: Operation) -> MethodRouter {
     post(move |Extension(entrance), body| answer(entrance, operation, body))
 }
 
-/// Removes the middle of a long reason, because its end says what to do.
-fn shorten(reason: String) -> String {
-    let (chars, half) = (reason.chars().count(), REASON_CHARS_MAX / 2);
-    if chars <= REASON_CHARS_MAX {
-        return reason;
-    }
-    let (start, end) = (reason.chars().take(half), reason.chars().skip(chars - half));
-    start.chain("...".chars()).chain(end).collect()
-}
-
-async fn answer(entrance: Entrance, operation: Operation, body: Body) -> Json<Value> {
-    let (reply, reason) = match execute(&entrance, operation, &body).await {
-        Ok(reply) => (reply, None),
-        Err(Failure(kind, reason)) => (reply(kind), Some(shorten(reason))),
+async fn answer(entrance: Entrance, operation: Operation, body: Result<Body, Problem>) -> Result<Json<Value>, Problem> {
+    let reply = match body {
+        Ok(body) => execute(&entrance, operation, &body).await.unwrap_or_else(Reply::from),
+        // The body was late.
+        Err(problem) if problem.kind == Kind::Unavailable => Failure(ResponseType::MustRetry, problem.detail).into(),
+        Err(problem) => return Err(problem),
     };
     let mut json =
         json!({ "servedFrom": reply.served_from(), "type": reply.r#type, "fencingToken": reply.fencing_token });
@@ -143,10 +132,10 @@ async fn answer(entrance: Entrance, operation: Operation, body: Body) -> Json<Va
         json["owner"] = reply.owner.map(|owner| BASE64_STANDARD.encode(owner)).into();
         json["expires"] = json!({ "n": reply.expires_node, "l": reply.expires_physical, "c": reply.expires_counter });
     }
-    if let Some(reason) = reason {
-        json["detail"] = reason.into();
+    if let Some(detail) = reply.detail {
+        json["detail"] = detail.into();
     }
-    Json(json)
+    Ok(Json(json))
 }
 
 async fn execute(entrance: &Entrance, operation: Operation, body: &Body) -> Result<Reply, Failure> {

@@ -54,13 +54,15 @@ const KINDS: [(Kind, u16, &str, &str); 13] = [
 /// Why a call has failed. Only with the status 504 may it have taken effect.
 #[derive(Serialize, ToSchema)]
 pub struct Problem {
+    #[serde(skip)]
+    pub kind: Kind,
     /// The kind of the error, for programs.
     #[schema(example = "urn:kapu:busy")]
     r#type: String,
     title: &'static str,
     status: u16,
     /// What was wrong, for people.
-    detail: String,
+    pub detail: String,
     /// The first holder of a busy lock.
     #[serde(skip_serializing_if = "Option::is_none")]
     holder: Option<Box<Holder>>,
@@ -73,6 +75,7 @@ impl Problem {
             .find(|row| row.0 == kind)
             .expect("each kind has a row");
         Self {
+            kind,
             r#type: format!("urn:kapu:{name}"),
             title,
             status,

@@ -35,6 +35,10 @@ async fn send_http1(port: &Guarded, path: &str, body: Body) -> (u16, bool) {
     )
 }
 
+async fn json_of(response: http::Response<Body>) -> serde_json::Value {
+    serde_json::from_slice(&response.into_body().collect().await.unwrap().to_bytes()).unwrap()
+}
+
 async fn read_until_closed(request: &str) -> String {
     let served = start().await;
     let (mut stream, mut reply) = (TcpStream::connect(served.address).await.unwrap(), String::new());
@@ -74,8 +78,7 @@ async fn single_bytes_do_not_extend_the_time_for_a_body() {
     };
     let (response, ()) = tokio::join!(send(&port, &connection, "/v1/lock", body), write);
     assert_eq!(response.status(), 503);
-    let problem = response.into_body().collect().await.unwrap().to_bytes();
-    let problem: serde_json::Value = serde_json::from_slice(&problem).unwrap();
+    let problem = json_of(response).await;
     assert!(
         problem["detail"]
             .as_str()
@@ -256,4 +259,12 @@ async fn a_pause_of_the_node_does_not_use_up_the_time_for_a_body() {
     paused::clock().sleep(6 * limits::BODY_TIME_MAX).await;
     assert!(within(Duration::from_secs(1), &mut call).await.is_none());
     assert_eq!(call.await.status(), 503);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_body_of_kahuna_gets_must_retry() {
+    let ((port, _stop), connection) = (port_of(Double::unused()), ConnectionState::default());
+    let response = send(&port, &connection, "/v1/locks/try-lock", unfinished_body("{")).await;
+    assert_eq!(response.status(), 200);
+    assert_eq!(json_of(response).await["type"], 101);
 }
