@@ -103,14 +103,14 @@ pub struct Settings {
     #[arg(long, env = "KAPU_OWNER_LOCKS_MAX", value_name = "N")]
     pub owner_locks_max: Option<u64>,
     /// The maximum number of clients that wait for the same lock [default: 65536]
-    #[arg(long, env = "KAPU_LOCK_WAITERS_MAX", value_name = "N")]
+    #[arg(long, env = "KAPU_LOCK_WAITERS_MAX", value_name = "N", value_parser = parse_limit)]
     pub lock_waiters_max: Option<NonZeroUsize>,
     /// The maximum number of clients that watch the locks of a partition [default: 4096]
     #[arg(long, env = "KAPU_WATCHERS_MAX", value_name = "N")]
     pub watchers_max: Option<usize>,
     /// The maximum number of open gRPC streams of all clients of this node; each takes 16 to 100 KiB. One connection
     /// can use at most half of the limit. Its first 8 streams are accepted even above the limit [default: 65536]
-    #[arg(long, env = "KAPU_STREAMS_MAX", value_name = "N")]
+    #[arg(long, env = "KAPU_STREAMS_MAX", value_name = "N", value_parser = parse_limit)]
     pub streams_max: Option<NonZeroUsize>,
     /// The maximum number of locks of a session, or of a lease of etcd, in one partition: 1 to 4096 [default: 4096]
     #[arg(long, env = "KAPU_SESSION_LOCKS_MAX", value_name = "N")]
@@ -435,6 +435,11 @@ const fn check_threads(threads: usize) -> Result<usize, ConfigError> {
         1..=limits::THREADS_MAX => Ok(threads),
         _ => Err(ConfigError::Threads(threads)),
     }
+}
+
+fn parse_limit(text: &str) -> Result<NonZeroUsize, &'static str> {
+    text.parse()
+        .map_err(|_| "give a whole number from 1; this limit cannot be turned off")
 }
 
 /// One thread on small machines, where more threads would only compete; else one per core, up to the number that still
