@@ -19,7 +19,7 @@ pub struct Readiness {
 }
 
 impl Readiness {
-    /// Starts the task, which runs until `stopped` completes.
+    /// Starts the task, which runs until `stopped` completes. It checks only while there is a watch.
     pub fn start(
         backend: Arc<dyn Backend>,
         options: &Options,
@@ -36,7 +36,9 @@ impl Readiness {
                 tokio::select! {
                     biased;
                     () = &mut stopped => return,
-                    () = clock.sleep(CHECK_INTERVAL) => shared.check(),
+                    () = clock.sleep(CHECK_INTERVAL) => if !shared.is_ready.is_closed() {
+                        shared.check();
+                    },
                 }
             }
         };

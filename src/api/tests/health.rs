@@ -68,4 +68,9 @@ async fn all_watches_share_one_check() {
     checks.store(0, Ordering::Relaxed);
     assert_eq!(join_all(watches.iter_mut().map(next)).await, [None; 100]);
     assert!(checks.load(Ordering::Relaxed) <= 10, "{checks:?}");
+
+    drop(watches);
+    checks.store(0, Ordering::Relaxed);
+    paused::clock().sleep(Duration::from_secs(10)).await;
+    assert_eq!(checks.load(Ordering::Relaxed), 0);
 }
