@@ -77,9 +77,11 @@ pub const CONNECTION_LARGE_REPLIES_MAX: usize = 32;
 pub const BACKLOG_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The backlog of a connection counts in whole steps of this size. A connection with less is never closed.
 pub const BACKLOG_STEP_BYTES: usize = 16 * 1024;
-/// A connection whose backlog has this age counts as hung. The age grows no further; otherwise a small old backlog
-/// would outweigh that of a greedy client.
-pub const BACKLOG_AGE_MAX: Duration = Duration::from_secs(10);
+/// A connection whose unread replies have this age counts as hung. The age grows no further; otherwise small old
+/// replies would outweigh those of a greedy client.
+pub const UNREAD_AGE_MAX: Duration = Duration::from_secs(10);
+/// The same for unfinished requests.
+pub const UNFINISHED_AGE_MAX: Duration = Duration::from_secs(2);
 /// The approximate memory that the transport needs for one part of a response body, without its bytes.
 pub const RESPONSE_PART_COST_BYTES: usize = 400;
 /// The approximate memory of one header of a request, without its bytes.

@@ -17,6 +17,8 @@ const _: () = {
     assert!(PIPELINE_REQUESTS_MAX * REPLY_BYTES_MAX * 2 <= BACKLOG_BYTES_MAX);
     assert!(STATUS_BYTES_MAX * 2 <= BACKLOG_BYTES_MAX);
     assert!(ETCD_LIST_ITEMS_MAX * RESOURCE_BYTES_MAX * 2 <= BACKLOG_BYTES_MAX);
+    // A request that never ends counts as hung for most of its time.
+    assert!(UNFINISHED_AGE_MAX.as_millis() * 4 <= BODY_TIME_MAX.as_millis());
     // One connection may start all its gRPC calls before it finishes their requests.
     assert!(CONNECTION_STREAMS_MAX as usize * (CALL_COST_BYTES + REQUEST_BYTES_MAX) * 2 <= BACKLOG_BYTES_MAX);
     assert!(PARTITIONS_MAX as usize <= WATCHED_PARTITIONS_MAX);

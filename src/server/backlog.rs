@@ -9,7 +9,7 @@
 //! clients could fill the port, and each burst of a healthy client would then close its connection. By age alone, one
 //! greedy client would close the connections of all slow ones.
 //!
-//! A connection counts as hung when its backlog reaches [`BACKLOG_AGE_MAX`], even if its client is only slow. If the
+//! A connection counts as hung when its backlog reaches [`Kind::age_max`], even if its client is only slow. If the
 //! port is full and hung connections use over half of the limit, the port closes the largest hung connection first.
 //! Otherwise a thousand small ones could keep the port full for ever.
 //!
@@ -25,7 +25,7 @@ use std::time::Duration;
 use futures_util::task::AtomicWaker;
 
 use crate::clock::{Clock as _, SystemClock};
-use crate::limits::{BACKLOG_AGE_MAX, BACKLOG_BYTES_MAX, BACKLOG_STEP_BYTES};
+use crate::limits::{BACKLOG_BYTES_MAX, BACKLOG_STEP_BYTES, UNFINISHED_AGE_MAX, UNREAD_AGE_MAX};
 use crate::warning::RareWarning;
 
 #[derive(Clone, Copy)]
@@ -38,6 +38,13 @@ pub(super) enum Kind {
 }
 
 impl Kind {
+    const fn age_max(self) -> Duration {
+        match self {
+            Self::UnreadReplies => UNREAD_AGE_MAX,
+            Self::UnfinishedRequests => UNFINISHED_AGE_MAX,
+        }
+    }
+
     /// The alerts tell operators to search the log for the name.
     const fn name_and_likely_cause(self) -> (&'static str, &'static str) {
         match self {
@@ -132,7 +139,7 @@ impl BacklogOfPort {
         let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
         table.update(connection, now);
         while table.bytes > BACKLOG_BYTES_MAX {
-            let Row { connection, bytes, .. } = table.remove_worst(now);
+            let Row { connection, bytes, .. } = table.remove_worst(now, self.kind.age_max());
             connection.must_close.store(true, Relaxed);
             connection.task.wake();
             table.disconnects += 1;
@@ -177,9 +184,9 @@ impl Table {
         }
     }
 
-    fn remove_worst(&mut self, now: Duration) -> Row {
-        let age = |row: &Row| now.saturating_sub(row.since).min(BACKLOG_AGE_MAX);
-        let is_hung = |row: &&Row| age(row) == BACKLOG_AGE_MAX;
+    fn remove_worst(&mut self, now: Duration, age_max: Duration) -> Row {
+        let age = |row: &Row| now.saturating_sub(row.since).min(age_max);
+        let is_hung = |row: &&Row| age(row) == age_max;
         let hung_bytes: usize = self.rows.values().filter(is_hung).map(|row| row.bytes).sum();
         let candidates = self
             .rows
@@ -254,9 +261,9 @@ const fn in_steps(bytes: usize) -> usize {
 mod tests {
     use super::*;
 
-    /// An update is (time in seconds, connection, unread bytes in percent of the limit).
-    fn closed_after(updates: &[(u64, usize, usize)]) -> Vec<usize> {
-        let port = BacklogOfPort::new(Kind::UnreadReplies);
+    /// An update is (time in seconds, connection, backlog in percent of the limit).
+    fn closed_after(kind: Kind, updates: &[(u64, usize, usize)]) -> Vec<usize> {
+        let port = BacklogOfPort::new(kind);
         let connections = [0; 100].map(|_| port.add_connection(([127, 0, 0, 1], 1).into()));
         for &(second, number, percent) in updates {
             connections[number]
@@ -270,15 +277,18 @@ mod tests {
     #[test]
     fn a_burst_of_a_healthy_client_closes_a_hung_one() {
         assert_eq!(
-            closed_after(&[
-                (0, 3, 40),
-                (1, 3, 0),
-                (2, 0, 30),
-                (3, 1, 30),
-                (4, 2, 30),
-                (9, 3, 5),
-                (10, 3, 35)
-            ]),
+            closed_after(
+                Kind::UnreadReplies,
+                &[
+                    (0, 3, 40),
+                    (1, 3, 0),
+                    (2, 0, 30),
+                    (3, 1, 30),
+                    (4, 2, 30),
+                    (9, 3, 5),
+                    (10, 3, 35)
+                ]
+            ),
             [0]
         );
     }
@@ -288,19 +298,31 @@ mod tests {
     fn many_small_hung_clients_make_room_for_a_healthy_one() {
         let mut updates = Vec::from_iter((1..=90).map(|hung| (0, hung, 1)));
         updates.extend([(60, 0, 5), (61, 0, 20)]);
-        let closed = closed_after(&updates);
+        let closed = closed_after(Kind::UnreadReplies, &updates);
         assert_eq!((closed.len(), closed.contains(&0)), (10, false));
 
         // A greedy client closes hung ones only until they use half of the limit.
         updates.push((62, 0, 100));
-        let closed = closed_after(&updates);
+        let closed = closed_after(Kind::UnreadReplies, &updates);
         assert_eq!((closed.len(), closed.contains(&0)), (40 + 1, true));
+    }
+
+    /// Symptom: 2,700 hung connections stayed open until their deadline, and a healthy client was closed.
+    #[test]
+    fn requests_count_as_hung_before_their_deadline() {
+        let mut updates = Vec::from_iter((1..=90).map(|hung| (0, hung, 1)));
+        updates.extend([(4, 0, 5), (5, 0, 20)]);
+        let closed = closed_after(Kind::UnfinishedRequests, &updates);
+        assert_eq!((closed.len(), closed.contains(&0)), (10, false));
     }
 
     #[test]
     fn a_greedy_client_is_closed_before_one_small_hung_client() {
         assert_eq!(
-            closed_after(&[(0, 0, 1), (900, 1, 50), (901, 1, 100), (902, 1, 150)]),
+            closed_after(
+                Kind::UnreadReplies,
+                &[(0, 0, 1), (900, 1, 50), (901, 1, 100), (902, 1, 150)]
+            ),
             [1]
         );
     }
@@ -310,7 +332,7 @@ mod tests {
         let mut updates = vec![(0, 1, 30)];
         updates.extend((0..60).flat_map(|second| [(second, 0, 30), (second, 0, 60)]));
         updates.push((60, 2, 15));
-        assert_eq!(closed_after(&updates), [1]);
+        assert_eq!(closed_after(Kind::UnreadReplies, &updates), [1]);
     }
 
     #[test]
