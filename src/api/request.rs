@@ -1,5 +1,8 @@
-//! The body of a call. It must arrive in time, its memory counts until then, and it is still read for a short time after
-//! the call ends.
+//! The body of a call: its deadline, its memory, and its unread rest.
+//!
+//! If a call has one request, its handler gets the body only when it is complete. Until then, the body counts towards
+//! the limit in `server/backlog.rs`. That count would be wrong for bytes that a handler has: tonic decodes a message
+//! before its call is complete, and the result can be over ten times as large.
 //!
 //! A client keeps sending until it learns that its call is refused or has failed. If the node does not read these
 //! bytes, replies may be lost:
@@ -15,11 +18,11 @@ use bytes::Bytes;
 use futures_util::future::{MaybeDone, maybe_done};
 use http::{Request, Version};
 use http_body_util::BodyExt as _;
-use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use hyper::body::{Body as HttpBody, Frame};
+use tonic::Status;
 use tonic::body::Body;
-use tonic::{Code, Status};
 
-use super::grpc::status_of_late_body;
+use super::grpc::{status_of_large_body, status_of_late_body};
 use super::port::{CallKind, Port};
 use crate::clock::{BoxFuture, Clock};
 use crate::limits;
@@ -32,6 +35,8 @@ pub struct RequestBody {
     version: Version,
     /// `false` for a stream of requests. It may be idle for any time, and `--streams-max` limits its memory.
     has_one_request: bool,
+    /// A copy, because a frame of one byte keeps a whole buffer of the transport alive.
+    received: Vec<u8>,
     /// The memory of the call that is not in the backlog yet.
     uncounted_bytes: usize,
     /// Most bodies arrive with their headers. So this starts only when a read must wait.
@@ -75,17 +80,41 @@ impl RequestBody {
             connection,
             version,
             has_one_request: !matches!(kind, CallKind::Bidirectional),
+            received: Vec::new(),
             uncounted_bytes,
             wait: None,
             has_ended: false,
         })
     }
 
+    /// The next frame from the transport.
+    fn poll_part(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        self.has_ended = !matches!(frame, Some(Ok(_)));
+        if let Some(Err(_)) = frame {
+            self.close_http1_after_reply();
+        }
+        Poll::Ready(frame)
+    }
+
+    /// All bytes of the body. No handler needs the trailers.
+    fn poll_whole(&mut self, context: &mut Context<'_>) -> Poll<Result<Bytes, Status>> {
+        while let Poll::Ready(frame) = self.poll_part(context) {
+            let Some(frame) = frame else {
+                return Poll::Ready(Ok(std::mem::take(&mut self.received).into()));
+            };
+            let bytes = frame?.into_data().unwrap_or_default();
+            if self.received.len() + bytes.len() > limits::BODY_BYTES_MAX {
+                return Poll::Ready(Err(status_of_large_body()));
+            }
+            self.received.extend_from_slice(&bytes);
+            self.uncounted_bytes += bytes.len();
+        }
+        self.poll_wait(context).map(|()| Err(status_of_late_body()))
+    }
+
     /// Counts what has arrived so far, and completes at the deadline.
     fn poll_wait(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if !self.has_one_request {
-            return Poll::Pending;
-        }
         let wait = self.wait.get_or_insert_with(|| Wait {
             deadline: maybe_done(Box::pin(deadline(Arc::clone(&self.port.options.clock)))),
             backlog: self.connection.new_request_counter(),
@@ -107,32 +136,17 @@ impl HttpBody for RequestBody {
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
-            ready!(self.poll_wait(context));
-            return Poll::Ready(Some(Err(status_of_late_body())));
-        };
-        self.has_ended = !matches!(frame, Some(Ok(_)));
-        match &frame {
-            Some(Ok(frame)) if self.has_one_request => self.uncounted_bytes += frame.data_ref().map_or(0, Bytes::len),
-            Some(Err(_)) => self.close_http1_after_reply(),
-            _ => {}
+        if self.has_ended {
+            Poll::Ready(None)
+        } else if self.has_one_request {
+            self.poll_whole(context).map_ok(Frame::data).map(Some)
+        } else {
+            self.poll_part(context)
         }
-        Poll::Ready(match frame {
-            // tonic treats this code as the normal end of a body, and would execute the request that it has read.
-            // A stream of requests may end that way.
-            Some(Err(error)) if error.code() == Code::Cancelled && self.has_one_request => {
-                Some(Err(Status::aborted("the client has cancelled the call")))
-            }
-            frame => frame,
-        })
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        self.received.is_empty() && self.body.is_end_stream()
     }
 }
 

@@ -8,7 +8,7 @@ use tonic::{Code, Status};
 
 use crate::api::entrance::LEADER_KEY;
 use crate::error::{AdminError, Denied, NotLeader, RequestError};
-use crate::limits::BODY_TIME_MAX;
+use crate::limits::{BODY_BYTES_MAX, BODY_TIME_MAX, REQUEST_BYTES_MAX};
 
 /// The status for `error`, as documented in `lock.proto`.
 pub(super) fn status_of(error: &RequestError) -> Status {
@@ -49,6 +49,13 @@ pub fn status_of_full(detail: &str) -> Status {
 pub fn status_of_late_body() -> Status {
     let text = format!("the body did not arrive completely within {BODY_TIME_MAX:?}, so the request had no effect");
     status(Code::Unavailable, "expired", &text, MetadataMap::new())
+}
+
+/// The status for a body that no protocol accepts. tonic uses the same code for a message above its limit.
+pub fn status_of_large_body() -> Status {
+    Status::out_of_range(format!(
+        "the request is too large; send at most {BODY_BYTES_MAX} bytes over REST, or {REQUEST_BYTES_MAX} over gRPC"
+    ))
 }
 
 pub fn status_of_denied(denied: &Denied) -> Status {

@@ -2,10 +2,11 @@
 
 use std::fmt;
 
-use axum::extract::{Extension, FromRequest, Query, Request};
+use axum::extract::{Extension, FromRequest, Request};
 use axum::routing::{MethodRouter, post};
 use axum::{Router, middleware};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use percent_encoding::percent_decode_str;
 use serde::de::{DeserializeOwned, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
@@ -47,10 +48,7 @@ impl<S: Sync> FromRequest<S> for Body {
     type Rejection = Problem;
 
     async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
-        let Query(query) = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).unwrap_or_default();
-        // Some programs separate parameters with `;`. Then the name is inside of a value.
-        let mut texts = query.iter().flat_map(|(name, value)| [name, value]);
-        if texts.any(|text| text.to_ascii_lowercase().contains("durability")) {
+        if request.uri().query().is_some_and(mentions_durability) {
             return Err(Problem::new(
                 Kind::InvalidInput,
                 "durability is in the query string; put it in the body",
@@ -58,6 +56,12 @@ impl<S: Sync> FromRequest<S> for Body {
         }
         parse(&read(request).await?)
     }
+}
+
+/// Searches the whole text, because some programs separate parameters with `;`.
+fn mentions_durability(query: &str) -> bool {
+    let query = percent_decode_str(query).decode_utf8_lossy();
+    query.to_ascii_lowercase().contains("durability")
 }
 
 impl Body {

@@ -2,14 +2,13 @@
 
 use std::error::Error;
 
-use axum::BoxError;
 use axum::body::Body;
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, ORIGIN};
 use http::request::Parts;
-use http_body_util::{BodyExt as _, Limited};
+use http_body_util::{BodyExt as _, Collected};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize as _, Deserializer, Serialize};
 use serde_json::Value;
@@ -17,7 +16,6 @@ use tonic::{Code, Status};
 
 use super::problem::{Kind, Problem};
 use crate::api::{Entrance, host};
-use crate::limits::BODY_BYTES_MAX;
 use crate::security::channel::describe;
 
 /// A body in JSON. A request needs no content type, so that `curl -d` works. A reply ends with a line break.
@@ -57,26 +55,15 @@ pub async fn read(request: Request) -> Result<Bytes, Problem> {
              open it there, or send the call without the header Origin",
         ));
     }
-    copy_body(request.into_body()).await.map_err(|error| {
-        let cause = describe(&*error);
-        match Status::from_error(error).code() {
-            // The deadline of `RequestBody`.
+    // `RequestBody` limits the size and the time.
+    let body = request.into_body().collect().await;
+    body.map(Collected::to_bytes).map_err(|error| {
+        let cause = describe(&error);
+        match Status::from_error(error.into()).code() {
             Code::Unavailable => Problem::new(Kind::Unavailable, cause),
-            _ => Problem::new(
-                Kind::InvalidInput,
-                format!("cannot read the body, which may have up to {BODY_BYTES_MAX} bytes: {cause}"),
-            ),
+            _ => Problem::new(Kind::InvalidInput, format!("cannot read the body: {cause}")),
         }
     })
-}
-
-/// Drops each frame at once, unlike axum's `to_bytes`. A frame of one byte keeps a whole buffer of the transport alive.
-async fn copy_body(body: Body) -> Result<Bytes, BoxError> {
-    let (mut body, mut bytes) = (Limited::new(body, BODY_BYTES_MAX), Vec::new());
-    while let Some(frame) = body.frame().await {
-        bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
-    }
-    Ok(bytes.into())
 }
 
 /// The origin of the web page of this node; `None` if it may belong to another site.

@@ -268,3 +268,30 @@ async fn a_late_body_of_kahuna_gets_must_retry() {
     assert_eq!(response.status(), 200);
     assert_eq!(json_of(response).await["type"], 101);
 }
+
+/// Symptom: 800 unfinished calls took 227 MiB as decoded messages, and counted as 18 MiB.
+#[tokio::test(start_paused = true)]
+async fn a_message_is_decoded_only_when_its_call_is_complete() {
+    let ((port, _stop), connection) = (port_of(Double::unused()), ConnectionState::default());
+    let invalid = "\0\0\0\0\x01\0";
+    let complete = send(&port, &connection, GET, Body::new(invalid.to_owned())).await;
+    assert_eq!(code_of(&complete), Some(Code::Internal));
+    let unfinished = send(&port, &connection, GET, unfinished_body(invalid)).await;
+    assert_eq!(code_of(&unfinished), Some(Code::Unavailable));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_body_above_the_limit_is_refused_before_its_end() {
+    let ((port, _stop), connection) = (port_of(Double::unused()), ConnectionState::default());
+    let body = || unfinished_body(vec![0; limits::BODY_BYTES_MAX + 1]);
+    assert_eq!(
+        code_of(&send(&port, &connection, GET, body()).await),
+        Some(Code::OutOfRange)
+    );
+    let problem = json_of(send(&port, &connection, "/v1/lock", body()).await).await;
+    assert_eq!(problem["status"], 400);
+    assert!(
+        problem["detail"].as_str().unwrap().contains("at most 98304 bytes"),
+        "{problem}"
+    );
+}
