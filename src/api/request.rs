@@ -50,11 +50,12 @@ struct Wait {
     backlog: BacklogBytes,
 }
 
-/// Sleeps twice, so that a pause of the node uses up only one half. After a pause, a single timer would end before the
-/// node has read the bodies that came in time.
+/// Sleeps in steps, because the process may be suspended (SIGSTOP, a paused VM). One timer would then expire before the
+/// node has read the bodies in its sockets. A suspension during the last step still has that effect.
 async fn deadline(clock: Arc<dyn Clock>) {
-    for _ in 0..2 {
-        clock.sleep(limits::BODY_TIME_MAX / 2).await;
+    const STEPS: u32 = 10;
+    for _ in 0..STEPS {
+        clock.sleep(limits::BODY_TIME_MAX / STEPS).await;
     }
 }
 

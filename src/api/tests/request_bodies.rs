@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use futures_util::{FutureExt as _, StreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use http_body_util::BodyExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -255,7 +255,7 @@ async fn an_unfinished_body_keeps_no_buffer_of_the_transport() {
 async fn a_pause_of_the_node_does_not_use_up_the_time_for_a_body() {
     let ((port, _stop), connection) = (port_of(Double::unused()), ConnectionState::default());
     let mut call = Box::pin(send(&port, &connection, "/v1/lock", unfinished_body("")));
-    assert!(call.as_mut().now_or_never().is_none());
+    assert!(within(limits::BODY_TIME_MAX * 2 / 3, &mut call).await.is_none());
     paused::clock().sleep(6 * limits::BODY_TIME_MAX).await;
     assert!(within(Duration::from_secs(1), &mut call).await.is_none());
     assert_eq!(call.await.status(), 503);
