@@ -156,10 +156,17 @@ def test_invalid_input_over_rest_has_a_reason(follower, name, wrong, words):
 def test_invalid_input_over_grpc_has_a_reason_in_a_field_that_kahuna_ignores(follower):
     locker = GrpcLocker(follower)
     replies = [call("", b"a") for call in (locker.lock, locker.extend, locker.unlock)] + [locker.get("")]
-    replies.append(locker.batch([kahuna.BatchClientLockRequest(Type=1)])[0].TryLock)
+    replies.append(locker.batch([kahuna.BatchClientLockRequest(Type=kahuna.TRY_LOCK, TryLock={"ExpiresMs": 1})])[0].TryLock)
     for reply in replies:
         (detail,) = UnknownFieldSet(reply)
         assert (reply.Type, detail.field_number) == (kahuna.INVALID_INPUT, 1000) and b"resource" in detail.data
+
+
+def test_a_request_of_a_batch_without_its_type_is_told_so(follower, name):
+    """Symptom: the reason was "the resource name is empty"."""
+    request = kahuna.BatchClientLockRequest(TryLock={"Resource": name, "Owner": b"a", "ExpiresMs": LONG_MS})
+    reply = GrpcLocker(follower).batch([request])[0].TryLock
+    assert reply.Type == kahuna.INVALID_INPUT and b"Type is missing" in UnknownFieldSet(reply)[0].data
 
 
 def test_the_case_of_a_field_does_not_matter_over_rest(follower, name):

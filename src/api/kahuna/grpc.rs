@@ -8,7 +8,7 @@ use super::pb::batch_client_lock_request::Payload as Asked;
 use super::pb::batch_client_lock_response::Payload as Answer;
 use super::pb::locker_server::{Locker, LockerServer};
 use super::pb::{self, BatchType};
-use super::{Call, Operation, Reply};
+use super::{Call, Failure, Operation, Reply};
 use crate::api::entrance::{Entrance, Replies};
 use crate::api::grpc::timeout_of;
 use crate::api::services::route;
@@ -28,31 +28,39 @@ fn single<T>(entrance: Entrance, message: T) -> Request<T> {
     request
 }
 
+fn wrong_payload(kind: BatchType) -> Answer {
+    let reply = Reply::from(Failure::invalid(
+        "Type is missing or does not match the payload; set both",
+    ));
+    match kind {
+        BatchType::TryLock | BatchType::None => Answer::TryLock(reply.into()),
+        BatchType::ExtendLock => Answer::ExtendLock(reply.into()),
+        BatchType::Unlock => Answer::Unlock(reply.into()),
+        BatchType::GetLock => Answer::GetLock(reply),
+    }
+}
+
 impl LockerApi {
-    /// Answers one request of a batch, and never fails. If the payload is missing or does not match the type, an empty
-    /// payload of that type takes its place, which is invalid input.
+    /// Answers one request of a batch, and never fails.
     async fn answer(
         self,
         entrance: Entrance,
         request: pb::BatchClientLockRequest,
     ) -> Result<pb::BatchClientLockResponse, Status> {
-        let asked = match (request.r#type(), request.payload) {
-            (BatchType::TryLock, Some(asked @ Asked::TryLock(_)))
-            | (BatchType::ExtendLock, Some(asked @ Asked::ExtendLock(_)))
-            | (BatchType::Unlock, Some(asked @ Asked::Unlock(_)))
-            | (BatchType::GetLock, Some(asked @ Asked::GetLock(_))) => asked,
-            (BatchType::TryLock | BatchType::None, _) => Asked::TryLock(pb::TryLockRequest::default()),
-            (BatchType::ExtendLock, _) => Asked::ExtendLock(pb::ExtendLockRequest::default()),
-            (BatchType::Unlock, _) => Asked::Unlock(pb::UnlockRequest::default()),
-            (BatchType::GetLock, _) => Asked::GetLock(pb::GetLockRequest::default()),
-        };
-        let answer = match asked {
-            Asked::TryLock(asked) => Answer::TryLock(self.try_lock(single(entrance, asked)).await?.into_inner()),
-            Asked::ExtendLock(asked) => {
+        let answer = match (request.r#type(), request.payload) {
+            (BatchType::TryLock, Some(Asked::TryLock(asked))) => {
+                Answer::TryLock(self.try_lock(single(entrance, asked)).await?.into_inner())
+            }
+            (BatchType::ExtendLock, Some(Asked::ExtendLock(asked))) => {
                 Answer::ExtendLock(self.try_extend_lock(single(entrance, asked)).await?.into_inner())
             }
-            Asked::Unlock(asked) => Answer::Unlock(self.unlock(single(entrance, asked)).await?.into_inner()),
-            Asked::GetLock(asked) => Answer::GetLock(self.get_lock(single(entrance, asked)).await?.into_inner()),
+            (BatchType::Unlock, Some(Asked::Unlock(asked))) => {
+                Answer::Unlock(self.unlock(single(entrance, asked)).await?.into_inner())
+            }
+            (BatchType::GetLock, Some(Asked::GetLock(asked))) => {
+                Answer::GetLock(self.get_lock(single(entrance, asked)).await?.into_inner())
+            }
+            (kind, _) => wrong_payload(kind),
         };
         Ok(pb::BatchClientLockResponse {
             r#type: request.r#type,
@@ -75,12 +83,7 @@ impl Locker for LockerApi {
             durability: request.durability,
         };
         let reply = call.answer(&entrance, timeout).await.unwrap_or_else(Reply::from);
-        Ok(Response::new(pb::TryLockResponse {
-            served_from: reply.served_from,
-            r#type: reply.r#type,
-            detail: reply.detail,
-            fencing_token: reply.fencing_token,
-        }))
+        Ok(Response::new(reply.into()))
     }
 
     async fn try_extend_lock(
@@ -97,12 +100,7 @@ impl Locker for LockerApi {
             durability: request.durability,
         };
         let reply = call.answer(&entrance, timeout).await.unwrap_or_else(Reply::from);
-        Ok(Response::new(pb::ExtendLockResponse {
-            served_from: reply.served_from,
-            r#type: reply.r#type,
-            detail: reply.detail,
-            fencing_token: reply.fencing_token,
-        }))
+        Ok(Response::new(reply.into()))
     }
 
     async fn unlock(&self, request: Request<pb::UnlockRequest>) -> Result<Response<pb::UnlockResponse>, Status> {
@@ -116,11 +114,7 @@ impl Locker for LockerApi {
             durability: request.durability,
         };
         let reply = call.answer(&entrance, timeout).await.unwrap_or_else(Reply::from);
-        Ok(Response::new(pb::UnlockResponse {
-            served_from: reply.served_from,
-            r#type: reply.r#type,
-            detail: reply.detail,
-        }))
+        Ok(Response::new(reply.into()))
     }
 
     async fn get_lock(&self, request: Request<pb::GetLockRequest>) -> Result<Response<pb::GetLockResponse>, Status> {
@@ -150,5 +144,37 @@ impl Locker for LockerApi {
         let connection = entrance.connection.clone();
         let answers = answer_each(entrance.stream_task(), connection, requests.into_inner(), answer);
         Ok(Response::new(entrance.replies(answers)))
+    }
+}
+
+impl From<Reply> for pb::TryLockResponse {
+    fn from(reply: Reply) -> Self {
+        Self {
+            served_from: reply.served_from,
+            r#type: reply.r#type,
+            detail: reply.detail,
+            fencing_token: reply.fencing_token,
+        }
+    }
+}
+
+impl From<Reply> for pb::ExtendLockResponse {
+    fn from(reply: Reply) -> Self {
+        Self {
+            served_from: reply.served_from,
+            r#type: reply.r#type,
+            detail: reply.detail,
+            fencing_token: reply.fencing_token,
+        }
+    }
+}
+
+impl From<Reply> for pb::UnlockResponse {
+    fn from(reply: Reply) -> Self {
+        Self {
+            served_from: reply.served_from,
+            r#type: reply.r#type,
+            detail: reply.detail,
+        }
     }
 }
