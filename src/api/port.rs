@@ -235,13 +235,12 @@ impl Service<Request<Body>> for Guarded {
         let principal = match self.port.authenticate(&request) {
             Ok(principal) => principal,
             Err(denied) => {
-                let mut refusal = self.port.refuse(&request, denied);
-                // With HTTP/2, the refusal also arrives if the body is not read.
+                let refusal = self.port.refuse(&request, denied);
+                // This drop reads the rest of the body. With HTTP/2, the refusal also arrives without that.
                 if is_http1(request.version()) {
                     drop(RequestBody::wrap(request, &self.port, kind));
-                    response::announce_close(&mut refusal, &connection);
                 }
-                return Either::Right(ok(refusal));
+                return Either::Right(ok(response::finish(refusal, connection, None)));
             }
         };
         let mut request = RequestBody::wrap(request, &self.port, kind);
@@ -251,7 +250,11 @@ impl Service<Request<Body>> for Guarded {
         };
         let stream = match counted {
             Ok(stream) => stream,
-            Err(full) => return Either::Right(ok(grpc::status_of_full(&full.to_string()).into_http())),
+            Err(full) => {
+                drop(request);
+                let refusal = grpc::status_of_full(&full.to_string()).into_http();
+                return Either::Right(ok(response::finish(refusal, connection, None)));
+            }
         };
         let entrance = Entrance::new(Arc::clone(&self.port), principal, connection.clone());
         request.extensions_mut().insert(entrance);

@@ -36,7 +36,7 @@ impl Readiness {
                 tokio::select! {
                     biased;
                     () = &mut stopped => return,
-                    () = clock.sleep(CHECK_INTERVAL) => if !shared.is_ready.is_closed() {
+                    () = clock.sleep(CHECK_INTERVAL) => if shared.is_ready.receiver_count() > 0 {
                         shared.check();
                     },
                 }

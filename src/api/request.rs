@@ -124,7 +124,8 @@ impl RequestBody {
         Pin::new(&mut wait.deadline).poll(context)
     }
 
-    /// With HTTP/1, the node cannot know where the next request begins if it has not read this one to its end.
+    /// After an early reply, a client of HTTP/1 may omit the rest of its body. The node would then read the next
+    /// request as that body.
     fn close_http1_after_reply(&self) {
         if is_http1(self.version) {
             self.connection.close_after_reply(self.version);
@@ -151,6 +152,7 @@ impl HttpBody for RequestBody {
     }
 }
 
+/// A handler must drop the body before it returns its response, so that `response::finish` can announce the close.
 impl Drop for RequestBody {
     fn drop(&mut self) {
         let port = &self.port;

@@ -33,7 +33,7 @@ impl AsRef<[u8]> for Part {
 /// Wraps each part of the body. Takes the permit out of the response, if it has one. `stream` counts until the
 /// transport drops the body.
 pub fn finish(mut response: Response<Body>, connection: ConnectionState, stream: Option<OpenStream>) -> Response<Body> {
-    announce_close(&mut response, &connection);
+    announce_close_if_last(&mut response, &connection);
     let permit = response.extensions_mut().remove::<Permit>();
     let mut cost = CALL_COST_BYTES;
     let mut count = move |bytes: Bytes| {
@@ -58,9 +58,9 @@ pub fn finish(mut response: Response<Body>, connection: ConnectionState, stream:
 }
 
 /// If this is the last reply on a connection of HTTP/1, tells the client so. hyper then closes the connection.
-pub fn announce_close(response: &mut Response<Body>, connection: &ConnectionState) {
-    if let Some(version) = connection.last_call_version() {
-        // If hyper has to convert a reply to HTTP/1.0, it adds "keep-alive".
+fn announce_close_if_last(response: &mut Response<Body>, connection: &ConnectionState) {
+    if let Some(version) = connection.closing_version() {
+        // For a client of HTTP/1.0, hyper would otherwise convert the reply and add "keep-alive".
         *response.version_mut() = version;
         response
             .headers_mut()

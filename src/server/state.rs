@@ -24,7 +24,7 @@ struct Shared {
     /// `None` for a peer: its connection carries the requests of many clients.
     limits: Option<ConnectionLimits>,
     is_introduced: AtomicBool,
-    last_call_version: OnceLock<Version>,
+    closing_version: OnceLock<Version>,
     /// The last authentication of each identity. A proxy may use one connection for several.
     clients: Mutex<BTreeMap<Identity, Arc<Authenticated>>>,
     /// The refused calls since the last authenticated one.
@@ -87,12 +87,12 @@ impl ConnectionState {
 
     /// Makes the current call the last one. Only for HTTP/1, which has one call at a time.
     pub fn close_after_reply(&self, version: Version) {
-        self.0.last_call_version.get_or_init(|| version);
+        self.0.closing_version.get_or_init(|| version);
     }
 
-    /// `None` before [`Self::close_after_reply`].
-    pub fn last_call_version(&self) -> Option<Version> {
-        self.0.last_call_version.get().copied()
+    /// The HTTP version of the call after which the connection closes. `None` if it stays open.
+    pub fn closing_version(&self) -> Option<Version> {
+        self.0.closing_version.get().copied()
     }
 
     /// Counts a call of an unknown client.

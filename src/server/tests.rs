@@ -124,6 +124,12 @@ fn unfinished_requests_have_their_own_limit_which_closes_the_connection() {
 }
 
 impl ConnectionState {
+    /// The only connection of a port for clients.
+    pub(crate) fn with_limits() -> Self {
+        let port = port_limits::PortLimits::new(limits::STREAMS_MAX_DEFAULT);
+        Self::new(Some(port.add_connection(([127, 0, 0, 1], 1).into())))
+    }
+
     /// A new connection at a port that has no room for streams.
     pub(crate) fn at_port_full_of_streams() -> Self {
         let port = port_limits::PortLimits::new(0);
@@ -132,8 +138,7 @@ impl ConnectionState {
 
     /// A connection that is closed after this many more unread bytes, and the counter of its earlier ones.
     pub(crate) fn with_room_for_unread(bytes: usize) -> (Self, BacklogBytes) {
-        let port = port_limits::PortLimits::new(limits::STREAMS_MAX_DEFAULT);
-        let connection = Self::new(Some(port.add_connection(([127, 0, 0, 1], 1).into())));
+        let connection = Self::with_limits();
         let mut earlier = connection.new_reply_counter();
         earlier.add(limits::BACKLOG_BYTES_MAX + limits::BACKLOG_STEP_BYTES - bytes);
         assert!(!earlier.is_closing());

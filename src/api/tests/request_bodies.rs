@@ -206,7 +206,7 @@ fn unfinished_body(part: impl Into<Bytes>) -> Body {
 async fn unfinished_requests_count_until_their_calls_end() {
     let (port, _stop) = port_of(Double::unused());
     for (path, bytes) in [("/v1/lock", limits::BODY_BYTES_MAX), ("/Locker/TryLock", 0)] {
-        let connection = ConnectionState::at_port_full_of_streams();
+        let connection = ConnectionState::with_limits();
         let call = |()| send(&port, &connection, path, unfinished_body(vec![b' '; bytes]));
         let mut calls = join_all([(); 100].map(call));
         assert!(within(Duration::from_secs(1), &mut calls).await.is_none());
@@ -223,7 +223,8 @@ async fn unfinished_requests_count_until_their_calls_end() {
 #[tokio::test(start_paused = true)]
 async fn a_complete_request_does_not_count_while_it_waits_for_its_reply() {
     let (double, mut asked) = mpsc::unbounded_channel();
-    let ((port, _stop), connection) = (port_of(Double::new(double)), ConnectionState::at_port_full_of_streams());
+    let ((port, _stop), connection) = (port_of(Double::new(double)), ConnectionState::with_limits());
+    // The usage is rounded down to steps. This makes one more byte visible.
     let mut others = connection.new_request_counter();
     others.add(limits::BACKLOG_STEP_BYTES - 1);
     for (path, request) in [(GET, GET_OF_A), ("/v1/locks/get-info", r#"{"resource": "a"}"#)] {
