@@ -439,7 +439,7 @@ const fn check_threads(threads: usize) -> Result<usize, ConfigError> {
 
 fn parse_limit(text: &str) -> Result<NonZeroUsize, &'static str> {
     text.parse()
-        .map_err(|_| "give a whole number from 1; this limit cannot be turned off")
+        .map_err(|_| "give a whole number of at least 1; this limit cannot be turned off")
 }
 
 /// One thread on small machines, where more threads would only compete; else one per core, up to the number that still

@@ -3,7 +3,7 @@
 //! Connections of clients must not use up the file descriptors that this node needs for its peers and files. Otherwise
 //! it would lose its leader, and a restart would not help, because clients reconnect faster than peers. So each port
 //! has a limit that follows from the descriptor limit of the process. Above it, connections are accepted and closed
-//! immediately: the client can then try another node, while a connection in the backlog would wait for its timeout.
+//! immediately: the client can then try another node, while a connection in the listen queue would have to time out.
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,7 @@
-//! Limits the memory that waits for the clients of a port: replies that they have not read, and requests that they have
-//! not finished. Each [`Kind`] has its own backlog, so that progress in one does not hide a hang in the other.
+//! The memory limits of a port for unread replies and unfinished requests.
+//!
+//! Each [`Kind`] has its own backlog, so that progress in one does not hide a hang in the other. This is not the
+//! backlog of `listen`.
 //!
 //! Streams and connections have limits of their own, but their sum is far more than the memory of a machine. A node
 //! also cannot refuse a call early enough: it does not know the sizes, or whether the client will hang. So above the
