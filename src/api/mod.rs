@@ -47,7 +47,6 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tonic::Status;
 use tonic::service::Routes;
-use tonic::transport::Server;
 
 use crate::client::{Caller, GrpcCaller};
 use crate::clock::{BoxFuture, Clock};
@@ -55,7 +54,7 @@ use crate::env::{NetworkError, Spawn};
 use crate::limits;
 use crate::network::GrpcNetwork;
 use crate::security::Security;
-use crate::server::{self, Bounds};
+use crate::server::{self, Bounds, HttpSettings};
 use crate::service::{Forwarder, LockHandle};
 use crate::status::Findings;
 use backend::Backend;
@@ -142,14 +141,14 @@ impl Listener {
         routes: impl FnOnce(watch::Receiver<()>) -> Guarded,
         stop: BoxFuture<'static, ()>,
     ) {
-        let builder = Server::builder()
-            .accept_http1(true)
-            .max_concurrent_streams(limits::CONNECTION_STREAMS_MAX)
-            .initial_stream_window_size(limits::CLIENT_STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(limits::CLIENT_CONNECTION_WINDOW_BYTES)
-            .http2_keepalive_interval(Some(KEEP_ALIVE))
-            .http2_keepalive_timeout(Some(KEEP_ALIVE));
-        server::serve(builder, self.0, bounds, routes, stop).await;
+        let settings = HttpSettings {
+            accepts_http1: true,
+            calls_max: Some(limits::CONNECTION_STREAMS_MAX),
+            stream_window_bytes: limits::CLIENT_STREAM_WINDOW_BYTES,
+            connection_window_bytes: limits::CLIENT_CONNECTION_WINDOW_BYTES,
+            ping_interval: KEEP_ALIVE,
+        };
+        server::serve(settings, self.0, bounds, routes, stop).await;
     }
 }
 
@@ -198,7 +197,7 @@ fn reflection() -> Router {
 
 async fn unknown_path(request: http::request::Parts) -> Response {
     let path = request.uri.path();
-    if !grpc::is_call(&request.headers) {
+    if !server::is_grpc(request.version, &request.headers) {
         return rest::wrong_path(path).into_response();
     }
     let status = etcd::not_served(path).unwrap_or_else(|| Status::unimplemented(format!("kapu does not serve {path}")));

@@ -27,7 +27,7 @@ use crate::clock::BoxFuture;
 use crate::limits;
 use crate::network::ForwardedRequests;
 use crate::security::{Authenticated, Denied, Security};
-use crate::server::{ConnectionState, OpenStream};
+use crate::server::{ConnectionState, OpenStream, is_grpc};
 use crate::trace::{self, Trace, Traced};
 use crate::types::NodeId;
 use crate::warning::RareWarning;
@@ -190,7 +190,7 @@ impl Port {
         }
         self.refusals
             .warn(&*self.options.clock, format_args!("a client is refused: {denied}"));
-        match grpc::is_call(request.headers()) {
+        match is_grpc(request.version(), request.headers()) {
             true => grpc::status_of_denied(&denied).into_http(),
             false => {
                 let mut response = rest::Problem::from(denied).into_response();

@@ -61,6 +61,11 @@ pub const LEASE_REQUESTS_MAX: usize = 128;
 /// each call is not counted. At the limit, a call sends one request at a time, and a large lease may end. So the limit
 /// is high: requests to a partition without a leader count until their timeout.
 pub const CONNECTION_LEASE_REQUESTS_MAX: usize = 32 * 1024;
+/// The maximum size of the path and the headers of a request, in bytes. With HTTP/1, hyper checks it only between two
+/// reads, so a head of up to twice this size may pass.
+pub const HEAD_BYTES_MAX: u32 = 16 * 1024;
+/// A connection of HTTP/1 is closed if the head of its next request is not complete after this time.
+pub const HTTP1_HEAD_TIME_MAX: Duration = Duration::from_secs(30);
 /// The maximum size of the body of a REST request, in bytes. JSON needs up to six bytes for each byte of a text.
 pub const BODY_BYTES_MAX: usize = 6 * REQUEST_BYTES_MAX;
 /// The maximum time in which the body of a REST request, or of a gRPC call with one request, must arrive.

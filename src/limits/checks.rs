@@ -17,6 +17,8 @@ const _: () = {
     assert!(PIPELINE_REQUESTS_MAX * REPLY_BYTES_MAX * 2 <= BACKLOG_BYTES_MAX);
     assert!(STATUS_BYTES_MAX * 2 <= BACKLOG_BYTES_MAX);
     assert!(ETCD_LIST_ITEMS_MAX * RESOURCE_BYTES_MAX * 2 <= BACKLOG_BYTES_MAX);
+    // A query string with two escaped names leaves half of the head for tokens and cookies.
+    assert!(2 * 3 * RESOURCE_BYTES_MAX <= HEAD_BYTES_MAX as usize / 2);
     // A request that never ends counts as hung for most of its time.
     assert!(UNFINISHED_AGE_MAX.as_millis() * 4 <= BODY_TIME_MAX.as_millis());
     // One connection may start all its gRPC calls before it finishes their requests.

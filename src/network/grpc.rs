@@ -20,14 +20,14 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Request;
 use tonic::body::Body;
-use tonic::transport::{Endpoint, Server};
+use tonic::transport::Endpoint;
 
 use crate::clock::BoxFuture;
 use crate::env::{FrameHandler, FrameSink, Network, NetworkError, Refusal};
 use crate::limits;
 use crate::security::channel::{self, Channel, describe};
 use crate::security::{Security, TlsFailure};
-use crate::server::{self, Bounds, descriptors_max};
+use crate::server::{self, Bounds, HttpSettings, descriptors_max};
 use crate::wire::decode_refusal;
 use codec::RawCodec;
 use receive::{FrameService, PeerService};
@@ -158,17 +158,19 @@ pub(crate) async fn serve(
     network: GrpcNetwork,
     stop: BoxFuture<'static, ()>,
 ) {
-    let server = Server::builder()
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .http2_keepalive_interval(Some(limits::PEER_PING_INTERVAL))
-        .http2_keepalive_timeout(Some(limits::PEER_PING_INTERVAL));
+    let settings = HttpSettings {
+        accepts_http1: false,
+        calls_max: None,
+        stream_window_bytes: STREAM_WINDOW,
+        connection_window_bytes: CONNECTION_WINDOW,
+        ping_interval: limits::PEER_PING_INTERVAL,
+    };
     let bounds = Bounds::for_peers(limits::peer_connections(descriptors_max()), &network.security);
     let service = |stopped| PeerService {
         frames: FrameService { handler, stopped },
         network,
     };
-    server::serve(server, listener, bounds, service, stop).await;
+    server::serve(settings, listener, bounds, service, stop).await;
 }
 
 fn configure(endpoint: Endpoint) -> Endpoint {

@@ -5,7 +5,6 @@
 //! has a limit that follows from the descriptor limit of the process. Above it, connections are accepted and closed
 //! immediately: the client can then try another node, while a connection in the listen queue would have to time out.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -73,7 +72,7 @@ impl Bounds {
 }
 
 /// Accepts connections within `bounds`, until `accepted` is closed.
-pub async fn accept(listener: TcpListener, bounds: Bounds, accepted: mpsc::Sender<io::Result<Connection>>) {
+pub async fn accept(listener: TcpListener, bounds: Bounds, accepted: mpsc::Sender<Connection>) {
     let (max, reports) = (bounds.connections_max, RareWarning::default());
     let (mut slots, handshakes) = (Slots::new(max), Arc::new(Handshakes::new(&bounds)));
     let port = (!bounds.is_for_peers).then(|| PortLimits::new(bounds.streams_max));
@@ -108,7 +107,7 @@ pub async fn accept(listener: TcpListener, bounds: Bounds, accepted: mpsc::Sende
         }
         let opening = Box::pin(Arc::clone(&handshakes).open(socket, from, state.clone()));
         if accepted
-            .send(Ok(Connection::new(opening, state, deadline, slot)))
+            .send(Connection::new(opening, state, deadline, slot))
             .await
             .is_err()
         {

@@ -10,7 +10,6 @@ use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
-use tonic::transport::server::Connected;
 
 use super::ConnectionState;
 use super::authority::AuthorityRepair;
@@ -30,7 +29,7 @@ const STRANGER_PAUSE: Duration = Duration::from_millis(1);
 /// A connection that counts towards the limit of its port.
 ///
 /// It fails unless the other side starts HTTP and is introduced before the deadline. After that, HTTP/2 keep-alive
-/// checks the connection; with HTTP/1.1, each request must begin within 30 s.
+/// checks the connection; with HTTP/1.1, [`limits::HTTP1_HEAD_TIME_MAX`] applies.
 pub struct Connection {
     phase: Phase,
     state: ConnectionState,
@@ -77,6 +76,10 @@ impl Connection {
             authority: AuthorityRepair::new(),
             _slot: slot,
         }
+    }
+
+    pub fn state(&self) -> ConnectionState {
+        self.state.clone()
     }
 
     /// Checks the backlogs and the deadline, and continues the handshake.
@@ -175,14 +178,6 @@ fn set_tcp_timeouts(stream: &TcpStream) -> rustix::io::Result<()> {
     #[cfg(target_os = "linux")]
     sockopt::set_tcp_user_timeout(stream, limits::HTTP1_SILENT_MS)?;
     sockopt::set_socket_keepalive(stream, true)
-}
-
-impl Connected for Connection {
-    type ConnectInfo = ConnectionState;
-
-    fn connect_info(&self) -> Self::ConnectInfo {
-        self.state.clone()
-    }
 }
 
 impl AsyncRead for Connection {

@@ -1,12 +1,14 @@
-//! Serves gRPC connections, for the API and for peers: one accept loop with limits, and a clean stop.
+//! Serves HTTP connections, for the API and for peers: one accept loop with limits, and a clean stop.
 
 mod accept;
 mod authority;
 mod backlog;
 mod connection;
+mod grpc;
 mod handshake;
 mod open_streams;
 mod port_limits;
+mod settings;
 mod slots;
 mod state;
 #[cfg(test)]
@@ -15,21 +17,27 @@ mod tests;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use futures_util::TryFutureExt as _;
+use futures_util::future::join;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use hyper_util::server::graceful::GracefulShutdown;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::body::Body;
 use tonic::codegen::Service;
-use tonic::transport::Server;
 
 use crate::clock::{BoxFuture, Clock as _, SystemClock};
-use crate::env::NetworkError;
+use crate::env::{NetworkError, Spawn as _, TokioSpawn};
 use crate::limits;
 use crate::security::channel::describe;
 pub use accept::{Bounds, descriptors_max};
 pub use backlog::BacklogBytes;
+pub use grpc::{grpc_timeout, is_grpc};
 pub use open_streams::{OpenStream, TooManyStreams};
 pub use port_limits::PortUsage;
+pub use settings::HttpSettings;
 pub use state::ConnectionState;
 
 /// How long open connections may take to close when the listener stops.
@@ -48,39 +56,47 @@ pub async fn bind(address: &str) -> Result<TcpListener, NetworkError> {
 }
 
 /// Serves connections within `bounds`, until `stop` completes. The receiver notifies the service to end its streams.
-/// Connections that are still open after a grace period are dropped.
+/// Connections that are still open after a grace period are left behind.
 pub async fn serve<S>(
-    server: Server,
+    settings: HttpSettings,
     listener: TcpListener,
     bounds: Bounds,
     service: impl FnOnce(watch::Receiver<()>) -> S,
     stop: BoxFuture<'static, ()>,
 ) where
-    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible> + Clone + Send + 'static,
+    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>
+        + Clone
+        + Send
+        + Sync
+        + 'static,
     S::Future: Send,
 {
-    let (running, mut stopped) = watch::channel(());
-    let (accepted, incoming) = mpsc::channel(1);
+    let (running, stopped) = watch::channel(());
+    let (accepted, mut incoming) = mpsc::channel(1);
     let accepting = accept::accept(listener, bounds, accepted);
-    let stop = async move {
-        stop.await;
-        drop(running);
-    };
-    let served = server.serve_with_incoming_shutdown(service(stopped.clone()), ReceiverStream::new(incoming), stop);
-    let grace = async move {
-        // No connection is accepted after the stop signal.
-        tokio::select! {
-            biased;
-            _ = stopped.changed() => {}
-            () = accepting => {}
+    let (server, service, open) = (settings.server(), service(stopped), GracefulShutdown::new());
+    let serving = async {
+        while let Some(connection) = incoming.recv().await {
+            let (service, state) = (service.clone(), connection.state());
+            let answer = service_fn(move |mut request: http::Request<Incoming>| {
+                request.extensions_mut().insert(state.clone());
+                grpc::call_with_deadline(&SystemClock, service.clone(), request.map(Body::new))
+            });
+            let served = open.watch(server.serve_connection(TokioIo::new(connection), answer).into_owned());
+            let task =
+                served.unwrap_or_else(|error| tracing::debug!(error = describe(&*error), "a connection has failed"));
+            TokioSpawn.spawn("connection", Box::pin(task));
         }
-        SystemClock.sleep(STOP_GRACE).await;
     };
     tokio::select! {
         biased;
-        result = served => if let Err(error) = result {
-            tracing::error!(error = describe(&error), "a listener ended");
-        },
-        () = grace => tracing::debug!("connections are still open; left behind"),
+        () = stop => {}
+        _ = join(accepting, serving) => {}
+    }
+    drop(running);
+    tokio::select! {
+        biased;
+        () = open.shutdown() => {}
+        () = SystemClock.sleep(STOP_GRACE) => tracing::debug!("connections are still open; left behind"),
     }
 }

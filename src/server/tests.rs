@@ -35,7 +35,7 @@ async fn a_connection_to_the_port_for_peers_must_make_a_call() {
         TokioSpawn.spawn("accept", Box::pin(accept::accept(listener, bounds, accepted)));
         let mut idle = TcpStream::connect(address).await.unwrap();
         idle.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
-        let mut connection = connections.recv().await.unwrap().unwrap();
+        let mut connection = connections.recv().await.unwrap();
         let mut preface = [0; 24];
         connection.read_exact(&mut preface).await.unwrap();
         let is_closed = tokio::select! {
@@ -83,7 +83,7 @@ async fn a_connection_of_http_1_ends_if_its_client_does_not_read() {
     TokioSpawn.spawn("accept", Box::pin(accept::accept(listener, bounds, accepted)));
     let mut request = *b"GET /openapi.json HTTP/1.1\r\n\r\n";
     hung.write_all(&request).await.unwrap();
-    let mut connection = connections.recv().await.unwrap().unwrap();
+    let mut connection = connections.recv().await.unwrap();
     connection.read_exact(&mut request).await.unwrap();
     let mut endless = tokio::io::repeat(0);
     tokio::select! {

@@ -607,3 +607,11 @@ def test_the_refusal_of_an_unknown_client_is_not_lost_behind_its_body(follower):
     with socket.create_connection(follower.address.split(":"), TIMEOUT) as client, client.makefile("rb") as reply:
         client.sendall(request)
         assert reply.read().startswith(b"HTTP/1.1 403")
+
+
+def test_the_timeout_of_grpc_does_not_apply(follower, name):
+    """Symptom: at that timeout, a call got the status 200 without the lock."""
+    assert follower.post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS).ok
+    body = {"resource": name, "owner": "b", "ttl_ms": LONG_MS, "wait_ms": 300}
+    reply = follower.send("POST", "/v1/lock", json=body, headers={"grpc-timeout": "1m"})
+    assert not reply.ok and reply.json()["type"] == "urn:kapu:busy"

@@ -1,0 +1,89 @@
+//! Recognizes gRPC calls, and ends them at their deadline.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, Request, Response, Version};
+use tonic::body::Body;
+use tonic::{Status, TimeoutExpired};
+use tower::{Service, ServiceExt as _};
+
+use crate::clock::Clock;
+
+/// Whether a request is a gRPC call. An error of gRPC has the HTTP status 200, which other clients take for a success.
+pub fn is_grpc(version: Version, headers: &HeaderMap) -> bool {
+    version == Version::HTTP_2
+        && headers
+            .get(CONTENT_TYPE)
+            .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// The header `grpc-timeout`, which has a number and a unit. `None` if it is missing or invalid.
+pub fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get("grpc-timeout")?.to_str().ok()?;
+    let (count, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let count: u32 = count.parse().ok()?;
+    let unit = match unit {
+        "H" => Duration::from_secs(3600),
+        "M" => Duration::from_secs(60),
+        "S" => Duration::from_secs(1),
+        "m" => Duration::from_millis(1),
+        "u" => Duration::from_micros(1),
+        "n" => Duration::from_nanos(1),
+        _ => return None,
+    };
+    Some(unit * count)
+}
+
+/// Cancels a gRPC call whose response has not begun at its deadline. A client that hangs would not do so itself.
+pub(super) async fn call_with_deadline<S>(
+    clock: &dyn Clock,
+    service: S,
+    request: Request<Body>,
+) -> Result<Response<Body>, Infallible>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+{
+    let timeout = grpc_timeout(request.headers()).filter(|_| is_grpc(request.version(), request.headers()));
+    let Some(timeout) = timeout else {
+        return service.oneshot(request).await;
+    };
+    tokio::select! {
+        biased;
+        response = service.oneshot(request) => response,
+        // A client of tonic makes the same status at its own deadline.
+        () = clock.sleep(timeout) => Ok(Status::from_error(TimeoutExpired(()).into()).into_http()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::paused;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_grpc_call_ends_at_its_timeout() {
+        for (version, content_type, timeout, is_cancelled) in [
+            (Version::HTTP_2, "application/grpc", "999m", true),
+            (Version::HTTP_2, "application/grpc", "4294967295H", false),
+            (Version::HTTP_2, "application/grpc", "1", false),
+            (Version::HTTP_2, "application/json", "999m", false),
+            (Version::HTTP_11, "application/grpc", "999m", false),
+        ] {
+            let slow = tower::service_fn(async |_| {
+                paused::clock().sleep(Duration::from_secs(2)).await;
+                Ok(Response::default())
+            });
+            let request = Request::post("/").version(version).header(CONTENT_TYPE, content_type);
+            let request = request.header("grpc-timeout", timeout).body(Body::empty()).unwrap();
+            let Ok(response) = call_with_deadline(&*paused::clock(), slow, request).await;
+            let code = Status::from_header_map(response.headers()).map(|status| status.code());
+            assert_eq!(
+                code,
+                is_cancelled.then_some(tonic::Code::Cancelled),
+                "{content_type} {timeout}"
+            );
+        }
+    }
+}
