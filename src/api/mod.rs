@@ -116,7 +116,7 @@ impl Listener {
         ));
         let forwarder = Forwarder::new(node.clone(), peers.clone(), clock.clone(), spawn);
         let places = Arc::new(Semaphore::new(limits::PLACES_KEPT_MAX));
-        let bounds = bounds(&options, security);
+        let (bounds, partitions) = (bounds(&options, security), node.partitions());
         let routes = |stopped| {
             let routes = routes(&options);
             let port = Port::for_clients(Arc::new(forwarder), security.clone(), options, &places, stopped);
@@ -124,7 +124,7 @@ impl Listener {
             network.serve_forwarded(Arc::new(port.for_peers(Arc::new(node)).guard(forwarded_routes())));
             port.guard(routes)
         };
-        self.serve_routes(bounds, routes, stop).await;
+        self.serve_routes(bounds, partitions, routes, stop).await;
         // Waits until all waiters have left their lines, and so have returned their permits. Leaving may need the next
         // leader of the partition, so this takes as long as a hand-over.
         let all = u32::try_from(limits::PLACES_KEPT_MAX).expect("the limit is small");
@@ -138,11 +138,12 @@ impl Listener {
     async fn serve_routes(
         self,
         bounds: Bounds,
+        partitions: u32,
         routes: impl FnOnce(watch::Receiver<()>) -> Guarded,
         stop: BoxFuture<'static, ()>,
     ) {
         let settings = HttpSettings {
-            accepts_http1: true,
+            http1_head_bytes_max: Some(limits::http1_head_bytes(partitions)),
             calls_max: Some(limits::CONNECTION_STREAMS_MAX),
             stream_window_bytes: limits::CLIENT_STREAM_WINDOW_BYTES,
             connection_window_bytes: limits::CLIENT_CONNECTION_WINDOW_BYTES,

@@ -159,7 +159,7 @@ pub(crate) async fn serve(
     stop: BoxFuture<'static, ()>,
 ) {
     let settings = HttpSettings {
-        accepts_http1: false,
+        http1_head_bytes_max: None,
         calls_max: None,
         stream_window_bytes: STREAM_WINDOW,
         connection_window_bytes: CONNECTION_WINDOW,

@@ -9,7 +9,8 @@ use crate::limits;
 
 /// What differs between the ports. All but the first field are for HTTP/2.
 pub struct HttpSettings {
-    pub accepts_http1: bool,
+    /// `None` if the port refuses HTTP/1.
+    pub http1_head_bytes_max: Option<usize>,
     /// The maximum number of calls in progress on one connection.
     pub calls_max: Option<u32>,
     pub stream_window_bytes: u32,
@@ -22,11 +23,6 @@ impl HttpSettings {
     pub(super) fn server(&self) -> Builder<TokioExecutor> {
         let mut server = Builder::new(TokioExecutor::new());
         server
-            .http1()
-            .timer(TokioTimer::new())
-            .header_read_timeout(limits::HTTP1_HEAD_TIME_MAX)
-            .max_buf_size(limits::HEAD_BYTES_MAX as usize);
-        server
             .http2()
             .timer(TokioTimer::new())
             .max_header_list_size(limits::HEAD_BYTES_MAX)
@@ -37,9 +33,14 @@ impl HttpSettings {
             .keep_alive_timeout(self.ping_interval)
             // This count never falls, so a limit could close a healthy connection after months.
             .max_local_error_reset_streams(None);
-        match self.accepts_http1 {
-            true => server,
-            false => server.http2_only(),
-        }
+        let Some(head_bytes_max) = self.http1_head_bytes_max else {
+            return server.http2_only();
+        };
+        server
+            .http1()
+            .timer(TokioTimer::new())
+            .header_read_timeout(limits::HTTP1_HEAD_TIME_MAX)
+            .max_buf_size(head_bytes_max);
+        server
     }
 }

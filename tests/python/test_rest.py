@@ -615,3 +615,12 @@ def test_the_timeout_of_grpc_does_not_apply(follower, name):
     body = {"resource": name, "owner": "b", "ttl_ms": LONG_MS, "wait_ms": 300}
     reply = follower.send("POST", "/v1/lock", json=body, headers={"grpc-timeout": "1m"})
     assert not reply.ok and reply.json()["type"] == "urn:kapu:busy"
+
+
+def test_a_watch_of_many_partitions_can_continue(tmp_path):
+    """Symptom: the node refused its own id with 431. A browser sends it in both places when it connects again."""
+    with Cluster(tmp_path, [], partitions=700) as cluster:
+        with watch(cluster.nodes[0]) as events:
+            position = next(events)["id"]
+        with watch(cluster.nodes[0], {"Last-Event-ID": position}, after=position) as events:
+            assert next(events)["event"] == "started"

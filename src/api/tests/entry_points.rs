@@ -124,7 +124,7 @@ async fn an_unknown_client_gets_nothing_at_any_entry_point() {
     let serving = async move {
         let all = |running| all_routes(Double::new(double), security.clone(), running);
         clients
-            .serve_routes(bounds(&options(), &security), all, Box::pin(std::future::pending()))
+            .serve_routes(bounds(&options(), &security), 1, all, Box::pin(std::future::pending()))
             .await;
     };
     TokioSpawn.spawn("clients", Box::pin(serving));

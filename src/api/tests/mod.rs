@@ -206,7 +206,12 @@ async fn start_with(partitions: u32) -> Served {
     let all = move |running| all_routes(backend, Security::default(), running);
     let task = async move {
         listener
-            .serve_routes(bounds(&options(), &Security::default()), all, Box::pin(stopped))
+            .serve_routes(
+                bounds(&options(), &Security::default()),
+                partitions,
+                all,
+                Box::pin(stopped),
+            )
             .await;
         let _ = end.send(());
     };
