@@ -196,9 +196,9 @@ fn reflection() -> Router {
         .merge(route(old.max_decoding_message_size(limits::REQUEST_BYTES_MAX)))
 }
 
-async fn unknown_path(request: http::request::Parts) -> Response {
-    let path = request.uri.path();
-    if !server::is_grpc(request.version, &request.headers) {
+async fn unknown_path(request: axum::extract::Request) -> Response {
+    let path = request.uri().path();
+    if !server::is_grpc(&request) {
         return rest::wrong_path(path).into_response();
     }
     let status = etcd::not_served(path).unwrap_or_else(|| Status::unimplemented(format!("kapu does not serve {path}")));

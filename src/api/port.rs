@@ -190,7 +190,7 @@ impl Port {
         }
         self.refusals
             .warn(&*self.options.clock, format_args!("a client is refused: {denied}"));
-        match is_grpc(request.version(), request.headers()) {
+        match is_grpc(request) {
             true => grpc::status_of_denied(&denied).into_http(),
             false => {
                 let mut response = rest::Problem::from(denied).into_response();

@@ -12,11 +12,15 @@ use tower::{Service, ServiceExt as _};
 use crate::clock::Clock;
 
 /// Whether a request is a gRPC call. An error of gRPC has the HTTP status 200, which other clients take for a success.
-pub fn is_grpc(version: Version, headers: &HeaderMap) -> bool {
-    version == Version::HTTP_2
-        && headers
-            .get(CONTENT_TYPE)
-            .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+///
+/// The headers are not enough: a gRPC service may pass its own on to a REST call. The first part of the path tells them
+/// apart, because only the name of a gRPC service has capital letters.
+pub fn is_grpc<B>(request: &Request<B>) -> bool {
+    let service = request.uri().path().split('/').nth(1).unwrap_or_default();
+    let content_type = request.headers().get(CONTENT_TYPE);
+    request.version() == Version::HTTP_2
+        && service.bytes().any(|byte| byte.is_ascii_uppercase())
+        && content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
 /// The header `grpc-timeout`, which has a number and a unit. `None` if it is missing or invalid.
@@ -45,7 +49,7 @@ pub(super) async fn call_with_deadline<S>(
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
 {
-    let timeout = grpc_timeout(request.headers()).filter(|_| is_grpc(request.version(), request.headers()));
+    let timeout = grpc_timeout(request.headers()).filter(|_| is_grpc(&request));
     let Some(timeout) = timeout else {
         return service.oneshot(request).await;
     };
@@ -64,25 +68,32 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_a_grpc_call_ends_at_its_timeout() {
-        for (version, content_type, timeout, is_cancelled) in [
-            (Version::HTTP_2, "application/grpc", "999m", true),
-            (Version::HTTP_2, "application/grpc", "4294967295H", false),
-            (Version::HTTP_2, "application/grpc", "1", false),
-            (Version::HTTP_2, "application/json", "999m", false),
-            (Version::HTTP_11, "application/grpc", "999m", false),
+        for (path, version, content_type, timeout, is_cancelled) in [
+            ("/Locker/TryLock", Version::HTTP_2, "application/grpc", "999m", true),
+            (
+                "/Locker/TryLock",
+                Version::HTTP_2,
+                "application/grpc",
+                "4294967295H",
+                false,
+            ),
+            ("/Locker/TryLock", Version::HTTP_2, "application/grpc", "1", false),
+            ("/Locker/TryLock", Version::HTTP_2, "application/json", "999m", false),
+            ("/Locker/TryLock", Version::HTTP_11, "application/grpc", "999m", false),
+            ("/v1/terraform/A", Version::HTTP_2, "application/grpc", "999m", false),
         ] {
             let slow = tower::service_fn(async |_| {
                 paused::clock().sleep(Duration::from_secs(2)).await;
                 Ok(Response::default())
             });
-            let request = Request::post("/").version(version).header(CONTENT_TYPE, content_type);
+            let request = Request::post(path).version(version).header(CONTENT_TYPE, content_type);
             let request = request.header("grpc-timeout", timeout).body(Body::empty()).unwrap();
             let Ok(response) = call_with_deadline(&*paused::clock(), slow, request).await;
             let code = Status::from_header_map(response.headers()).map(|status| status.code());
             assert_eq!(
                 code,
                 is_cancelled.then_some(tonic::Code::Cancelled),
-                "{content_type} {timeout}"
+                "{path} {content_type} {timeout}"
             );
         }
     }
