@@ -26,7 +26,7 @@ use super::grpc::{status_of_large_body, status_of_late_body};
 use super::port::{CallKind, Port};
 use crate::clock::{BoxFuture, Clock};
 use crate::limits;
-use crate::server::{BacklogBytes, ConnectionState};
+use crate::server::{BacklogBytes, ConnectionState, is_grpc};
 
 pub struct RequestBody {
     body: Body,
@@ -35,6 +35,8 @@ pub struct RequestBody {
     version: Version,
     /// `false` for a stream of requests. It may be idle for any time, and `--streams-max` limits its memory.
     has_one_request: bool,
+    /// The limit for `received`.
+    bytes_max: usize,
     /// A copy, because a frame of one byte keeps a whole buffer of the transport alive.
     received: Vec<u8>,
     /// The memory of the call that is not in the backlog yet.
@@ -64,7 +66,8 @@ fn memory_of_head(request: &Request<Body>) -> usize {
     let headers = request.headers().iter();
     let headers = headers.map(|(name, value)| limits::HEADER_COST_BYTES + name.as_str().len() + value.len());
     let path = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
-    limits::CALL_COST_BYTES + path + headers.sum::<usize>()
+    let host = request.uri().authority().map_or(0, |host| host.as_str().len());
+    limits::CALL_COST_BYTES + host + path + headers.sum::<usize>()
 }
 
 pub fn is_http1(version: Version) -> bool {
@@ -75,12 +78,17 @@ impl RequestBody {
     pub fn wrap(request: Request<Body>, port: &Arc<Port>, kind: CallKind) -> Request<Self> {
         let (connection, version) = (ConnectionState::of(request.extensions()), request.version());
         let uncounted_bytes = memory_of_head(&request);
+        let bytes_max = match is_grpc(&request) {
+            true => limits::GRPC_BODY_BYTES_MAX,
+            false => limits::BODY_BYTES_MAX,
+        };
         request.map(|body| Self {
             body,
             port: Arc::clone(port),
             connection,
             version,
             has_one_request: !matches!(kind, CallKind::Bidirectional),
+            bytes_max,
             received: Vec::new(),
             uncounted_bytes,
             wait: None,
@@ -105,11 +113,12 @@ impl RequestBody {
                 return Poll::Ready(Ok(std::mem::take(&mut self.received).into()));
             };
             let bytes = frame?.into_data().unwrap_or_default();
-            if self.received.len() + bytes.len() > limits::BODY_BYTES_MAX {
+            if self.received.len() + bytes.len() > self.bytes_max {
                 return Poll::Ready(Err(status_of_large_body()));
             }
+            let capacity = self.received.capacity();
             self.received.extend_from_slice(&bytes);
-            self.uncounted_bytes += bytes.len();
+            self.uncounted_bytes += self.received.capacity() - capacity;
         }
         self.poll_wait(context).map(|()| Err(status_of_late_body()))
     }

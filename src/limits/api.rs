@@ -67,6 +67,8 @@ pub const HEAD_BYTES_MAX: u32 = 16 * 1024;
 pub const HTTP1_HEAD_TIME_MAX: Duration = Duration::from_secs(30);
 /// The maximum size of the body of a REST request, in bytes. JSON needs up to six bytes for each byte of a text.
 pub const BODY_BYTES_MAX: usize = 6 * REQUEST_BYTES_MAX;
+/// The same for a gRPC call with one request. Its message has a prefix of five bytes.
+pub const GRPC_BODY_BYTES_MAX: usize = 5 + REQUEST_BYTES_MAX;
 /// The maximum time in which the body of a REST request, or of a gRPC call with one request, must arrive.
 pub const BODY_TIME_MAX: Duration = Duration::from_secs(10);
 /// The maximum number of items in one page of a list over REST.

@@ -51,7 +51,7 @@ pub fn status_of_late_body() -> Status {
     status(Code::Unavailable, "expired", &text, MetadataMap::new())
 }
 
-/// The status for a body that no protocol accepts. tonic uses the same code for a message above its limit.
+/// The status for a body above its limit. tonic uses the same code for a large message in a stream.
 pub fn status_of_large_body() -> Status {
     Status::out_of_range(format!(
         "the request is too large; send at most {BODY_BYTES_MAX} bytes over REST, or {REQUEST_BYTES_MAX} over gRPC"

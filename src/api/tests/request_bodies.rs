@@ -284,12 +284,12 @@ async fn a_message_is_decoded_only_when_its_call_is_complete() {
 #[tokio::test(start_paused = true)]
 async fn a_body_above_the_limit_is_refused_before_its_end() {
     let ((port, _stop), connection) = (port_of(Double::unused()), ConnectionState::default());
-    let body = || unfinished_body(vec![0; limits::BODY_BYTES_MAX + 1]);
+    let body = |limit| unfinished_body(vec![0; limit + 1]);
     assert_eq!(
-        code_of(&send(&port, &connection, GET, body()).await),
+        code_of(&send(&port, &connection, GET, body(limits::GRPC_BODY_BYTES_MAX)).await),
         Some(Code::OutOfRange)
     );
-    let problem = json_of(send(&port, &connection, "/v1/lock", body()).await).await;
+    let problem = json_of(send(&port, &connection, "/v1/lock", body(limits::BODY_BYTES_MAX)).await).await;
     assert_eq!(problem["status"], 400);
     assert!(
         problem["detail"].as_str().unwrap().contains("at most 98304 bytes"),
