@@ -143,7 +143,7 @@ impl Listener {
         stop: BoxFuture<'static, ()>,
     ) {
         let settings = HttpSettings {
-            http1_head_bytes_max: Some(limits::http1_head_bytes(partitions)),
+            http1_head_bytes_max: Some(limits::http1_head_bytes_max(partitions)),
             calls_max: Some(limits::CONNECTION_STREAMS_MAX),
             stream_window_bytes: limits::CLIENT_STREAM_WINDOW_BYTES,
             connection_window_bytes: limits::CLIENT_CONNECTION_WINDOW_BYTES,

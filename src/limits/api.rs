@@ -61,7 +61,7 @@ pub const LEASE_REQUESTS_MAX: usize = 128;
 /// each call is not counted. At the limit, a call sends one request at a time, and a large lease may end. So the limit
 /// is high: requests to a partition without a leader count until their timeout.
 pub const CONNECTION_LEASE_REQUESTS_MAX: usize = 32 * 1024;
-/// The maximum size of the path and the headers of a request, in bytes. See also [`http1_head_bytes`].
+/// The maximum size of the path and the headers of a request, in bytes. See also [`http1_head_bytes_max`].
 pub const HEAD_BYTES_MAX: u32 = 16 * 1024;
 /// A connection of HTTP/1 is closed if the head of its next request is not complete after this time.
 pub const HTTP1_HEAD_TIME_MAX: Duration = Duration::from_secs(30);
@@ -110,11 +110,12 @@ pub const WEB_REQUESTS_MAX: usize = 64;
 /// The maximum number of leases, or of keys of a lease, in a reply to a client of etcd. Above it, the call fails.
 pub const ETCD_LIST_ITEMS_MAX: usize = 64 * 1024;
 
-/// With HTTP/1, a head also has room for the id of a watch. That takes 14 to 30 bytes for each partition, and a browser
-/// may send it twice. HTTP/2 gets no such room, because one connection can have thousands of heads.
+/// The maximum size of the path and the headers with HTTP/1: [`HEAD_BYTES_MAX`], plus room for the id of a watch.
 ///
-/// hyper checks this limit only between two reads, so a head of up to twice the size may pass.
+/// A browser may send the id in a header and in the URL, which has at most 64 KiB. HTTP/2 gets no such room, because one
+/// connection can have thousands of heads. hyper checks the limit only between two reads, so twice the size may pass.
 #[must_use]
-pub const fn http1_head_bytes(partitions: u32) -> usize {
-    HEAD_BYTES_MAX as usize + 64 * partitions as usize
+pub fn http1_head_bytes_max(partitions: u32) -> usize {
+    let id = 32 * partitions as usize;
+    HEAD_BYTES_MAX as usize + id + id.min(64 * 1024)
 }

@@ -301,7 +301,7 @@ async fn a_body_above_the_limit_is_refused_before_its_end() {
 #[tokio::test]
 async fn the_head_of_a_request_has_a_limit() {
     let start = "GET /livez HTTP/1.1\r\nConnection: close\r\nCookie: ";
-    let cookie = "x".repeat(limits::http1_head_bytes(1) - start.len() - 4);
+    let cookie = "x".repeat(limits::http1_head_bytes_max(1) - start.len() - 4);
     for (end, status) in [("\r\n\r\n", "HTTP/1.1 200"), ("more", "HTTP/1.1 431")] {
         let reply = read_until_closed(&format!("{start}{cookie}{end}")).await;
         assert!(reply.starts_with(status), "{reply}");
