@@ -114,7 +114,7 @@ impl RequestBody {
             };
             let bytes = frame?.into_data().unwrap_or_default();
             if self.received.len() + bytes.len() > self.bytes_max {
-                return Poll::Ready(Err(status_of_large_body()));
+                return Poll::Ready(Err(status_of_large_body(self.bytes_max)));
             }
             let capacity = self.received.capacity();
             self.received.extend_from_slice(&bytes);

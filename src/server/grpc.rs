@@ -13,8 +13,8 @@ use crate::clock::Clock;
 
 /// Whether a request is a gRPC call. An error of gRPC has the HTTP status 200, which other clients take for a success.
 ///
-/// The headers are not enough: a gRPC service may pass its own on to a REST call. The first part of the path tells them
-/// apart, because only the name of a gRPC service has capital letters.
+/// The content type is not enough: an application may copy the headers of a gRPC call into a REST call. So the first
+/// segment of the path must also have a capital letter. All gRPC services have one, and no REST path has.
 pub fn is_grpc<B>(request: &Request<B>) -> bool {
     let service = request.uri().path().split('/').nth(1).unwrap_or_default();
     let content_type = request.headers().get(CONTENT_TYPE);

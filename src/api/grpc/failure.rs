@@ -8,7 +8,7 @@ use tonic::{Code, Status};
 
 use crate::api::entrance::LEADER_KEY;
 use crate::error::{AdminError, Denied, NotLeader, RequestError};
-use crate::limits::{BODY_BYTES_MAX, BODY_TIME_MAX, REQUEST_BYTES_MAX};
+use crate::limits::BODY_TIME_MAX;
 
 /// The status for `error`, as documented in `lock.proto`.
 pub(super) fn status_of(error: &RequestError) -> Status {
@@ -52,10 +52,8 @@ pub fn status_of_late_body() -> Status {
 }
 
 /// The status for a body above its limit. tonic uses the same code for a large message in a stream.
-pub fn status_of_large_body() -> Status {
-    Status::out_of_range(format!(
-        "the request is too large; send at most {BODY_BYTES_MAX} bytes over REST, or {REQUEST_BYTES_MAX} over gRPC"
-    ))
+pub fn status_of_large_body(limit: usize) -> Status {
+    Status::out_of_range(format!("the request is too large; send at most {limit} bytes"))
 }
 
 pub fn status_of_denied(denied: &Denied) -> Status {

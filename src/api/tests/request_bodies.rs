@@ -285,10 +285,11 @@ async fn a_message_is_decoded_only_when_its_call_is_complete() {
 async fn a_body_above_the_limit_is_refused_before_its_end() {
     let ((port, _stop), connection) = (port_of(Double::unused()), ConnectionState::default());
     let body = |limit| unfinished_body(vec![0; limit + 1]);
-    assert_eq!(
-        code_of(&send(&port, &connection, GET, body(limits::GRPC_BODY_BYTES_MAX)).await),
-        Some(Code::OutOfRange)
-    );
+    // This also checks that `is_grpc` knows each service.
+    for (path, _) in grpc_methods().iter().filter(|(_, method)| !method.client_streaming()) {
+        let response = send(&port, &connection, path, body(limits::GRPC_BODY_BYTES_MAX)).await;
+        assert_eq!(code_of(&response), Some(Code::OutOfRange), "{path}");
+    }
     let problem = json_of(send(&port, &connection, "/v1/lock", body(limits::BODY_BYTES_MAX)).await).await;
     assert_eq!(problem["status"], 400);
     assert!(
