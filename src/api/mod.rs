@@ -1,7 +1,7 @@
 //! The port for clients: HTTP/1.1 and HTTP/2, with one module for each protocol.
 //!
 //! ```text
-//!        Guarded                  authenticates each call, counts streams, sets the deadline of the body
+//!        Guarded                  authenticates each call, counts streams, limits the size and the time of the body
 //!           ▼
 //!  grpc  kahuna  rest  etcd       decode a call, and encode its result
 //!    │      │     │ └────┴─▶ client::proxy      calls that need several requests
@@ -65,7 +65,7 @@ use port::{Guarded, Port};
 use services::route;
 
 /// A client is disconnected if it does not reply to a keep-alive ping: sent after this time, with the same timeout.
-const KEEP_ALIVE: Duration = Duration::from_secs(10);
+const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The settings of the port for clients.
 #[derive(Clone)]
@@ -147,7 +147,7 @@ impl Listener {
             calls_max: Some(limits::CONNECTION_STREAMS_MAX),
             stream_window_bytes: limits::CLIENT_STREAM_WINDOW_BYTES,
             connection_window_bytes: limits::CLIENT_CONNECTION_WINDOW_BYTES,
-            ping_interval: KEEP_ALIVE,
+            ping_interval: PING_INTERVAL,
         };
         server::serve(settings, self.0, bounds, routes, stop).await;
     }

@@ -236,7 +236,7 @@ impl Service<Request<Body>> for Guarded {
             Ok(principal) => principal,
             Err(denied) => {
                 let refusal = self.port.refuse(&request, denied);
-                // This drop reads the rest of the body. With HTTP/2, the refusal also arrives without that.
+                // This drop discards the body in a task, and marks the connection for closing. HTTP/2 needs neither.
                 if is_http1(request.version()) {
                     drop(RequestBody::wrap(request, &self.port, kind));
                 }
@@ -251,6 +251,7 @@ impl Service<Request<Body>> for Guarded {
         let stream = match counted {
             Ok(stream) => stream,
             Err(full) => {
+                // Before `finish`: with HTTP/1, this marks the connection for closing.
                 drop(request);
                 let refusal = grpc::status_of_full(&full.to_string()).into_http();
                 return Either::Right(ok(response::finish(refusal, connection, None)));

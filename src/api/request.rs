@@ -1,8 +1,8 @@
 //! The body of a call: its deadline, its memory, and its unread rest.
 //!
 //! If a call has one request, its handler gets the body only when it is complete. Until then, the body counts towards
-//! the limit in `server/backlog.rs`. That count would be wrong for bytes that a handler has: tonic decodes a message
-//! before its call is complete, and the result can be over ten times as large.
+//! the limit in `server/backlog.rs`. Otherwise tonic would decode the message of an unfinished call. The decoded
+//! message is not counted, and can be over ten times as large.
 //!
 //! A client keeps sending until it learns that its call is refused or has failed. If the node does not read these
 //! bytes, replies may be lost:
@@ -96,8 +96,7 @@ impl RequestBody {
         })
     }
 
-    /// The next frame from the transport.
-    fn poll_part(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+    fn poll_transport(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
         self.has_ended = !matches!(frame, Some(Ok(_)));
         if let Some(Err(_)) = frame {
@@ -108,7 +107,7 @@ impl RequestBody {
 
     /// All bytes of the body. No handler needs the trailers.
     fn poll_whole(&mut self, context: &mut Context<'_>) -> Poll<Result<Bytes, Status>> {
-        while let Poll::Ready(frame) = self.poll_part(context) {
+        while let Poll::Ready(frame) = self.poll_transport(context) {
             let Some(frame) = frame else {
                 return Poll::Ready(Ok(std::mem::take(&mut self.received).into()));
             };
@@ -152,7 +151,7 @@ impl HttpBody for RequestBody {
         } else if self.has_one_request {
             self.poll_whole(context).map_ok(Frame::data).map(Some)
         } else {
-            self.poll_part(context)
+            self.poll_transport(context)
         }
     }
 

@@ -112,7 +112,7 @@ pub const ETCD_LIST_ITEMS_MAX: usize = 64 * 1024;
 
 /// The maximum size of the path and the headers with HTTP/1: [`HEAD_BYTES_MAX`], plus room for the id of a watch.
 ///
-/// A browser may send the id in a header and in the URL, which has at most 64 KiB. HTTP/2 gets no such room, because one
+/// A browser may send the id in a header and in the URL, which has at most 64 KiB. HTTP/2 gets no such room: one
 /// connection can have thousands of heads. hyper checks the limit only between two reads, so twice the size may pass.
 #[must_use]
 pub fn http1_head_bytes_max(partitions: u32) -> usize {

@@ -1,4 +1,4 @@
-//! The HTTP settings of a port, and the server of hyper that has them.
+//! The HTTP settings of a port.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ impl HttpSettings {
             .initial_connection_window_size(self.connection_window_bytes)
             .keep_alive_interval(self.ping_interval)
             .keep_alive_timeout(self.ping_interval)
-            // This count never falls, so a limit could close a healthy connection after months.
+            // h2 counts these resets over the whole life of a connection, so a limit could close a healthy one.
             .max_local_error_reset_streams(None);
         let Some(head_bytes_max) = self.http1_head_bytes_max else {
             return server.http2_only();

@@ -60,6 +60,7 @@ pub async fn read(request: Request) -> Result<Bytes, Problem> {
     body.map(Collected::to_bytes).map_err(|error| {
         let cause = describe(&error);
         match Status::from_error(error.into()).code() {
+            // From `status_of_late_body`.
             Code::Unavailable => Problem::new(Kind::Unavailable, cause),
             _ => Problem::new(Kind::InvalidInput, format!("cannot read the body: {cause}")),
         }
