@@ -56,7 +56,7 @@ pub async fn bind(address: &str) -> Result<TcpListener, NetworkError> {
 }
 
 /// Serves connections within `bounds`, until `stop` completes. The receiver notifies the service to end its streams.
-/// Returns at most [`STOP_GRACE`] after `stop`. The tasks of connections that are still open then keep running.
+/// Returns at most `STOP_GRACE` after `stop`. The tasks of connections that are still open then keep running.
 pub async fn serve<S>(
     settings: HttpSettings,
     listener: TcpListener,
