@@ -183,7 +183,7 @@ def test_unread_replies_block_only_similar_calls_of_their_connection(node, call,
 @pytest.mark.parametrize(
     ("path", "message"),
     [
-        ("/a/" + "x" * 6000, b""),
+        ("/Unknown/" + "x" * 6000, b""),
         ("/etcdserverpb.Lease/" + "x" * 6000, b""),
         # Field 4 is the name of a symbol. This error comes in the trailers.
         ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", b"\x22\xf0\x2e" + b"x" * 6000),
