@@ -255,11 +255,14 @@ async fn an_unfinished_body_keeps_no_buffer_of_the_transport() {
 #[tokio::test(start_paused = true)]
 async fn a_pause_of_the_node_does_not_use_up_the_time_for_a_body() {
     let ((port, _stop), connection) = (port_of(Double::unused()), ConnectionState::default());
-    let mut call = Box::pin(send(&port, &connection, "/v1/lock", unfinished_body("")));
-    assert!(within(limits::BODY_TIME_MAX * 2 / 3, &mut call).await.is_none());
-    paused::clock().sleep(6 * limits::BODY_TIME_MAX).await;
-    assert!(within(Duration::from_secs(1), &mut call).await.is_none());
-    assert_eq!(call.await.status(), 503);
+    for percent in [66, 99] {
+        let mut call = Box::pin(send(&port, &connection, "/v1/lock", unfinished_body("")));
+        assert!(within(limits::BODY_TIME_MAX * percent / 100, &mut call).await.is_none());
+        paused::clock().sleep(6 * limits::BODY_TIME_MAX).await;
+        let time_left = limits::BODY_TIME_MAX * (100 - percent) / 100;
+        assert!(within(time_left, &mut call).await.is_none(), "{percent}");
+        assert_eq!(call.await.status(), 503);
+    }
 }
 
 #[tokio::test(start_paused = true)]
