@@ -9,7 +9,7 @@ use http::Request;
 use http::header::HOST;
 use http::uri::Authority;
 
-use super::request::is_http1;
+use crate::server::is_http1;
 
 /// The host and the port that the client has called.
 pub fn of<B>(request: &Request<B>) -> Option<Authority> {

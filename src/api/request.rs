@@ -26,7 +26,7 @@ use super::grpc::{status_of_large_body, status_of_late_body};
 use super::port::{CallKind, Port};
 use crate::clock::{BoxFuture, Clock};
 use crate::limits;
-use crate::server::{BacklogBytes, ConnectionState, is_grpc};
+use crate::server::{BacklogBytes, ConnectionState, is_grpc, is_http1};
 
 pub struct RequestBody {
     body: Body,
@@ -73,10 +73,6 @@ fn memory_of_head(request: &Request<Body>) -> usize {
     let path = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
     let host = request.uri().authority().map_or(0, |host| host.as_str().len());
     limits::CALL_COST_BYTES + host + path + headers.sum::<usize>()
-}
-
-pub fn is_http1(version: Version) -> bool {
-    version != Version::HTTP_2
 }
 
 impl RequestBody {

@@ -18,7 +18,7 @@ use tonic::server::NamedService;
 use tonic_prost::{ProstDecoder, ProstEncoder};
 use tower::{Service, service_fn};
 
-use super::request::is_http1;
+use crate::server::{is_grpc, is_http1};
 
 /// The buffers of a call grow if needed.
 const INITIAL_BUFFER_BYTES: usize = 512;
@@ -46,7 +46,7 @@ impl<S> Server for S where
 {
 }
 
-/// The route of one service. It refuses HTTP/1.1. The caller must limit the size of messages.
+/// The route of one service. It refuses requests that are not gRPC. The caller must limit the size of messages.
 pub fn route(server: impl Server) -> Router {
     route_with(server, |_, response| response)
 }
@@ -54,9 +54,15 @@ pub fn route(server: impl Server) -> Router {
 /// Like [`route`], and passes each response through `finish`. An axum layer would cost ten allocations or more.
 pub fn route_with<S: Server>(mut server: S, finish: fn(&Uri, Response<Body>) -> Response<Body>) -> Router {
     let answer = move |request: Request| {
-        // HTTP/1.1 has no pings, so nothing would end a stream whose client hangs.
-        if is_http1(request.version()) {
-            let refusal = (StatusCode::HTTP_VERSION_NOT_SUPPORTED, "gRPC needs HTTP/2\n");
+        if !is_grpc(&request) {
+            let refusal = match is_http1(request.version()) {
+                // HTTP/1.1 has no pings, so nothing would end a stream whose client hangs.
+                true => (StatusCode::HTTP_VERSION_NOT_SUPPORTED, "gRPC needs HTTP/2\n"),
+                false => (
+                    StatusCode::UNSUPPORTED_MEDIA_TYPE,
+                    "this path needs the content type application/grpc; /openapi.json describes the calls with JSON\n",
+                ),
+            };
             return Either::Left(ok(refusal.into_response().map(Body::new)));
         }
         let uri = request.uri().clone();

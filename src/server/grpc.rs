@@ -11,6 +11,10 @@ use tower::{Service, ServiceExt as _};
 
 use crate::clock::Clock;
 
+pub fn is_http1(version: Version) -> bool {
+    version != Version::HTTP_2
+}
+
 /// Whether a request is a gRPC call. An error of gRPC has the HTTP status 200, which other clients take for a success.
 ///
 /// The content type is not enough: an application may copy the headers of a gRPC call into a REST call. So the first

@@ -34,7 +34,7 @@ use crate::limits;
 use crate::security::channel::describe;
 pub use accept::{Bounds, descriptors_max};
 pub use backlog::BacklogBytes;
-pub use grpc::{grpc_timeout, is_grpc};
+pub use grpc::{grpc_timeout, is_grpc, is_http1};
 pub use open_streams::{OpenStream, TooManyStreams};
 pub use port_limits::PortUsage;
 pub use settings::HttpSettings;

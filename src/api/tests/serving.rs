@@ -103,6 +103,23 @@ async fn grpc_over_http_1_is_refused_before_its_body() {
     assert_eq!(&status, b"HTTP/1.1 505");
 }
 
+/// Symptom: a client that sent JSON to `TryLock` got the status 200 without the lock.
+#[tokio::test]
+async fn a_grpc_service_refuses_other_content_types() {
+    let (port, _stop) = port_of(Double::unused());
+    for path in ["/kapu.v1.LockService/TryLock", "/Locker/TryLock", "/v3lockpb.Lock/Lock"] {
+        let request = http::Request::post(path).version(http::Version::HTTP_2);
+        let request = request
+            .header("content-type", "application/json")
+            .body(Body::new("{}".to_owned()));
+        assert_eq!(
+            port.clone().oneshot(request.unwrap()).await.unwrap().status(),
+            415,
+            "{path}"
+        );
+    }
+}
+
 /// Symptom: 100 idle watches of 1,000 partitions exceeded the limit of requests. Their retries made leaders lose their
 /// partitions.
 #[tokio::test]
