@@ -6,7 +6,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 use crate::admin::{AdminReply, AdminRequest};
 use crate::clock::BoxFuture;
-use crate::error::{AdminError, RequestError};
+use crate::error::{AdminError, NotLeader, RequestError};
 use crate::lock::{Outcome, Request};
 use crate::service::{Forwarder, LockHandle, OutcomeCallback};
 use crate::status::NodeStatus;
@@ -42,6 +42,14 @@ pub trait Backend: Send + Sync + 'static {
     }
     /// Checks that the node accepts requests for this cluster.
     fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError>;
+    /// Checks the cluster of a request that may be forwarded. A node without a cluster refuses it, because the node may
+    /// join another cluster before the request is executed.
+    fn require_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {
+        if self.cluster().is_none() {
+            return Err(NotLeader::without_leader(PartitionId::default(), self.partitions()).into());
+        }
+        self.check_cluster(cluster)
+    }
     /// As [`LockHandle::check_term`].
     fn check_term(&self, request: &Request, term: Term) -> Result<(), RequestError>;
     /// The cluster of the node. Until it is known, the node accepts requests for any cluster.

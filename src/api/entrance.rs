@@ -21,18 +21,16 @@ use crate::client::proxy::Proxy;
 use crate::client::{CallOptions, Caller, Client, ClientEnv, ClientError};
 use crate::clock::{BoxFuture, Clock};
 use crate::config::CLIENT_ADDRESS_DEFAULT;
-use crate::error::{AdminError, CallError, Denied, NotLeader, RequestError};
+use crate::error::{AdminError, CallError, Denied, RequestError};
 use crate::lock::{Command, ForcedRelease, HoldId, Outcome, Request};
 use crate::security::Access;
 use crate::server::ConnectionState;
 use crate::service::{OutcomeCallback, TIMEOUT_DEFAULT};
 use crate::status::NodeStatus;
 use crate::trace;
-use crate::types::{ClusterId, NodeId, PartitionId, Resource, Term};
+use crate::types::{ClusterId, NodeId, Resource, Term};
 use crate::wire::timeout_for_node;
 
-/// The header or metadata with the cluster that a call is for.
-pub const CLUSTER_KEY: &str = "kapu-cluster";
 /// The header or metadata with the client address of the leader.
 pub const LEADER_KEY: &str = "kapu-leader-address";
 
@@ -224,13 +222,9 @@ impl Entrance {
         self.port.backend.check_term(request, term)
     }
 
-    /// Checks the cluster of a request that may be forwarded. A node without a cluster refuses it, because the node may
-    /// join another cluster before the request is executed.
+    /// As [`super::Backend::require_cluster`].
     pub fn require_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {
-        if self.port.backend.cluster().is_none() {
-            return Err(NotLeader::without_leader(PartitionId::default(), self.port.partitions).into());
-        }
-        self.port.backend.check_cluster(cluster)
+        self.port.backend.require_cluster(cluster)
     }
 
     /// As [`super::Backend::submit_locally`], if the sender has the permission.

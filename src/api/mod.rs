@@ -1,7 +1,7 @@
 //! The port for clients: HTTP/1.1 and HTTP/2, with one module for each protocol.
 //!
 //! ```text
-//!        Guarded                  authenticates each call, counts streams, limits the size and the time of the body
+//!        Guarded                  checks the sender and the cluster of each call, counts streams, limits the body
 //!           ▼
 //!  grpc  kahuna  rest  etcd       decode a call, and encode its result
 //!    │      │     │ └────┴─▶ client::proxy      calls that need several requests
@@ -15,6 +15,7 @@
 
 mod audit;
 mod backend;
+mod cluster_header;
 mod entrance;
 mod etcd;
 mod forced;

@@ -1,4 +1,4 @@
-//! What all calls at one port share, and the checks in front of all its routes: authentication and open streams.
+//! What all calls at one port share, and the checks in front of all its routes: sender, cluster and open streams.
 //!
 //! A handler reaches the node only through an [`Entrance`], and only [`Guarded`] creates one. So a new route cannot
 //! skip the checks.
@@ -22,7 +22,7 @@ use super::forced::Pipelines;
 use super::principal::Principal;
 use super::readiness::Readiness;
 use super::request::RequestBody;
-use super::{Backend, Entrance, Options, grpc, health, host, response, rest};
+use super::{Backend, Entrance, Options, cluster_header, grpc, health, host, response, rest};
 use crate::clock::BoxFuture;
 use crate::limits;
 use crate::network::ForwardedRequests;
@@ -186,6 +186,7 @@ impl Port {
         if self.options.open_probes
             && let Some(status) = health::probe(request.uri().path(), &*self.backend)
         {
+            let status = cluster_header::refusal(request, &*self.backend).map_or(status, |refusal| refusal.status());
             return status.into_response().map(Body::new);
         }
         self.refusals
@@ -244,16 +245,18 @@ impl Service<Request<Body>> for Guarded {
             }
         };
         let mut request = RequestBody::wrap(request, &self.port, kind);
-        let counted = match kind {
-            CallKind::Single => Ok(None),
-            CallKind::ServerStream | CallKind::Bidirectional => connection.open_stream(),
+        let admitted = match (cluster_header::refusal(&request, &*self.port.backend), kind) {
+            (Some(refusal), _) => Err(refusal),
+            (None, CallKind::Single) => Ok(None),
+            (None, CallKind::ServerStream | CallKind::Bidirectional) => connection
+                .open_stream()
+                .map_err(|full| grpc::status_of_full(&full.to_string()).into_http()),
         };
-        let stream = match counted {
+        let stream = match admitted {
             Ok(stream) => stream,
-            Err(full) => {
+            Err(refusal) => {
                 // Before `finish`: with HTTP/1, this marks the connection for closing.
                 drop(request);
-                let refusal = grpc::status_of_full(&full.to_string()).into_http();
                 return Either::Right(ok(response::finish(refusal, connection, None)));
             }
         };

@@ -1,5 +1,6 @@
 """The services of etcd through generated stubs. tests/cluster/etcd.rs has most of their tests."""
 
+import grpc
 from etcd import lease_pb2, lease_pb2_grpc, lock_pb2, lock_pb2_grpc
 
 from nodes import LONG_MS, TIMEOUT, poll
@@ -20,3 +21,17 @@ def test_a_leader_that_stops_takes_its_waiters_out_of_their_lines(cluster, follo
     assert leader.process.wait(TIMEOUT) == 0
     leader.kill()
     poll(lambda: not follower.waiters(name))
+
+
+def test_only_the_cluster_that_a_call_names_grants_the_lock(follower, name):
+    with follower.channel() as channel:
+
+        def lock(cluster_id):
+            request, metadata = lock_pb2.LockRequest(name=name.encode()), [("kapu-cluster", cluster_id)]
+            return lock_pb2_grpc.LockStub(channel).Lock.future(request, timeout=TIMEOUT, metadata=metadata)
+
+        refused = lock("0123456789abcdef")
+        assert refused.code() == grpc.StatusCode.UNAVAILABLE and "another cluster" in refused.details()
+        assert follower.holder(name) is None
+        granted = lock(follower.status()["cluster_id"]).result()
+        assert granted.header.revision == follower.holder(name)["fencing_token"]

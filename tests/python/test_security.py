@@ -166,6 +166,10 @@ def test_wrong_files_are_refused_and_logs_have_no_secrets(tmp_path):
         assert "refused a new file" in user.run(node, "status", "--check", code=1)
         probes = [node.send_once("GET", path, cert=None) for path in ("/livez", "/readyz", "/v1/status")]
         assert [(probe.status_code, bool(probe.text)) for probe in probes] == [(200, False), (200, False), (401, True)]
+        other = {"cert": None, "headers": {"kapu-cluster": "0123456789abcdef"}}
+        probe = node.send_once("GET", "/readyz", **other)
+        assert (probe.status_code, probe.text) == (421, "")
+        assert node.send_once("GET", "/v1/status", **other).status_code == 401
     for secret in user.token[-32:], (cluster.admin.folder / "tls.key").read_text().splitlines()[2]:
         assert secret not in output + node.log.read_text()
 

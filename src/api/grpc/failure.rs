@@ -11,7 +11,7 @@ use crate::error::{AdminError, Denied, NotLeader, RequestError};
 use crate::limits::BODY_TIME_MAX;
 
 /// The status for `error`, as documented in `lock.proto`.
-pub(super) fn status_of(error: &RequestError) -> Status {
+pub fn status_of(error: &RequestError) -> Status {
     let (code, kind) = match error {
         RequestError::InvalidInput(_) => (Code::InvalidArgument, "invalid-input"),
         RequestError::NotLeader(error) => return status_of_not_leader(error),
@@ -77,7 +77,7 @@ fn status_of_not_leader(error: &NotLeader) -> Status {
 }
 
 /// The status for invalid metadata.
-pub(super) fn invalid_input(text: &str) -> Status {
+pub fn invalid_input(text: &str) -> Status {
     status(Code::InvalidArgument, "invalid-input", &text, MetadataMap::new())
 }
 

@@ -3,13 +3,12 @@
 //! A unary call returns one outcome. Clients that need more than a few thousand requests a second should use the
 //! pipeline.
 
-use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-use super::failure::{invalid_input, put, status_of};
+use super::failure::{put, status_of};
 use super::pipeline::Pipeline;
 use super::timeout_of;
-use crate::api::entrance::{Answered, CLUSTER_KEY, Entrance, LEADER_KEY};
+use crate::api::entrance::{Answered, Entrance, LEADER_KEY};
 use crate::types::ClusterId;
 use crate::wire::{decode_operation, outcome_to_reply, pb};
 use pb::lock_service_server::LockService;
@@ -21,10 +20,10 @@ pub(super) struct LockApi;
 
 impl LockApi {
     async fn answer(&self, request: Request<Operation>) -> UnaryResult {
-        let (timeout, cluster) = (timeout_of(request.metadata()), cluster_of(request.metadata())?);
-        let entrance = Entrance::of(&request);
+        let (entrance, timeout) = (Entrance::of(&request), timeout_of(request.metadata()));
         let answered = async {
-            entrance.require_cluster(cluster)?;
+            // A node without a cluster refuses at once, so that the client tries another one.
+            entrance.require_cluster(ClusterId::default())?;
             entrance.request(decode_operation(request.into_inner())?, timeout).await
         };
         let Answered { outcome, leader } = answered.await.map_err(|error| status_of(&error))?;
@@ -32,15 +31,6 @@ impl LockApi {
         put(response.metadata_mut(), LEADER_KEY, &leader.unwrap_or_default());
         Ok(response)
     }
-}
-
-/// The cluster that a call is for; zero, which means any, if the metadata does not contain one.
-fn cluster_of(metadata: &MetadataMap) -> Result<ClusterId, Status> {
-    let Some(value) = metadata.get(CLUSTER_KEY) else {
-        return Ok(ClusterId::default());
-    };
-    let cluster = String::from_utf8_lossy(value.as_bytes()).parse();
-    cluster.map_err(|error| invalid_input(&format!("the metadata {CLUSTER_KEY}: {error}")))
 }
 
 #[async_trait]

@@ -16,7 +16,9 @@ use crate::server::grpc_timeout;
 use crate::wire::pb::cluster_service_server::ClusterServiceServer;
 use crate::wire::pb::lock_service_server::LockServiceServer;
 use crate::wire::timeout_for_node;
-pub use failure::{status_of_denied, status_of_full, status_of_large_body, status_of_late_body};
+pub use failure::{
+    invalid_input, status_of, status_of_denied, status_of_full, status_of_large_body, status_of_late_body,
+};
 
 pub fn router() -> Router {
     let lock = LockServiceServer::new(lock::LockApi);

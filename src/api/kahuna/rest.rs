@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::{Call, Failure, Operation, Reply, ResponseType};
 use crate::api::Entrance;
-use crate::api::rest::{Json, Kind, Problem, parse, read, read_headers};
+use crate::api::rest::{Json, Kind, Problem, apply_timeout, parse, read};
 
 /// All fields that [`execute`] reads.
 const FIELDS: [&str; 5] = ["resource", "owner", "lockId", "expiresMs", "durability"];
@@ -116,7 +116,7 @@ pub fn router() -> Router {
         .route("/v1/locks/try-extend", route(Operation::Extend))
         .route("/v1/locks/try-unlock", route(Operation::Unlock))
         .route("/v1/locks/get-info", route(Operation::Get))
-        .route_layer(middleware::from_fn(read_headers))
+        .route_layer(middleware::from_fn(apply_timeout))
 }
 
 fn route(operation: Operation) -> MethodRouter {

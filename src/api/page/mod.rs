@@ -34,7 +34,7 @@ pub fn router() -> Router {
         .route_layer(limit(LargeReply::Remote))
         // A layer applies only to the routes above it. This reply is small.
         .route("/page/transfer-leader", post(cluster::transfer_leader))
-        .route_layer(middleware::from_fn(super::rest::read_headers))
+        .route_layer(middleware::from_fn(super::rest::apply_timeout))
         .route("/", get(page).layer(limit(LargeReply::Local)))
 }
 

@@ -26,7 +26,7 @@ use utoipa::{IntoParams, OpenApi};
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouterExt as _};
 use utoipa_axum::routes;
 
-use super::entrance::{Answered, CLUSTER_KEY, Entrance, LEADER_KEY};
+use super::entrance::{Answered, Entrance, LEADER_KEY};
 use super::large_replies::LargeReply;
 use crate::clock::millis;
 use crate::lock::{self, Outcome};
@@ -53,7 +53,7 @@ type Node = Extension<Entrance>;
 )]
 struct Description;
 
-/// The description of the headers that [`read_headers`] applies.
+/// The description of the headers that each call may have.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 #[expect(dead_code, reason = "only the description uses it")]
@@ -100,24 +100,19 @@ pub fn router() -> Router {
     let description = Arc::new(description);
     router
         .route("/v1/terraform/{*resource}", any(terraform::answer))
-        .route_layer(middleware::from_fn(read_headers))
+        .route_layer(middleware::from_fn(apply_timeout))
         .route(
             "/openapi.json",
             get(async move || Json(&*description).into_response()).layer(limit(LargeReply::Local)),
         )
 }
 
-/// Applies the headers that each call may have.
-pub async fn read_headers(
+/// Applies the header `kapu-timeout-ms`.
+pub async fn apply_timeout(
     Extension(mut entrance): Node,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
-    if let Some(value) = request.headers().get(CLUSTER_KEY) {
-        let cluster = String::from_utf8_lossy(value.as_bytes()).parse();
-        let invalid = |error| Problem::new(Kind::InvalidInput, format!("the header {CLUSTER_KEY}: {error}"));
-        entrance.require_cluster(cluster.map_err(invalid)?)?;
-    }
     if let Some(value) = request.headers().get(TIMEOUT_KEY) {
         entrance.timeout = parse_timeout(&String::from_utf8_lossy(value.as_bytes()))?;
         request.extensions_mut().insert(entrance);

@@ -61,7 +61,7 @@ pub fn grpc_methods() -> BTreeMap<String, MethodDescriptorProto> {
 }
 
 /// The protocol and the path of each route. A router shows its paths only in its debug format.
-fn registered(routes: Routes) -> BTreeSet<(&'static str, String)> {
+pub fn registered(routes: Routes) -> BTreeSet<(&'static str, String)> {
     let methods = grpc_methods();
     let (text, mut all) = (format!("{:?}", routes.into_axum_router()), BTreeSet::new());
     for path in text

@@ -4,6 +4,7 @@
 //!
 //! This file has the double and its clients; the tests are in the other files of the folder.
 
+mod cluster_header;
 mod entry_points;
 mod health;
 mod open_streams;
@@ -304,11 +305,14 @@ fn port_of(double: Double) -> (Guarded, watch::Sender<()>) {
     (all_routes(double, Security::default(), running), stop)
 }
 
-async fn send(port: &Guarded, connection: &ConnectionState, path: &str, body: Body) -> http::Response<Body> {
-    let request = http::Request::post(path)
+fn grpc_request(path: &str) -> http::request::Builder {
+    http::Request::post(path)
         .version(http::Version::HTTP_2)
         .header("content-type", "application/grpc")
-        .extension(connection.clone());
+}
+
+async fn send(port: &Guarded, connection: &ConnectionState, path: &str, body: Body) -> http::Response<Body> {
+    let request = grpc_request(path).extension(connection.clone());
     port.clone().oneshot(request.body(body).unwrap()).await.unwrap()
 }
 
