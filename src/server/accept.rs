@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
-use tokio::sync::mpsc;
 
 use super::ConnectionState;
 use super::connection::Connection;
@@ -71,8 +70,8 @@ impl Bounds {
     }
 }
 
-/// Accepts connections within `bounds`, until `accepted` is closed.
-pub async fn accept(listener: TcpListener, bounds: Bounds, accepted: mpsc::Sender<Connection>) {
+/// Accepts connections within `bounds`, and passes each to `serve`. Never returns.
+pub async fn accept(listener: TcpListener, bounds: Bounds, serve: impl Fn(Connection)) {
     let (max, reports) = (bounds.connections_max, RareWarning::default());
     let (mut slots, handshakes) = (Slots::new(max), Arc::new(Handshakes::new(&bounds)));
     let port = (!bounds.is_for_peers).then(|| PortLimits::new(bounds.streams_max));
@@ -106,12 +105,6 @@ pub async fn accept(listener: TcpListener, bounds: Bounds, accepted: mpsc::Sende
             false => state.introduce(),
         }
         let opening = Box::pin(Arc::clone(&handshakes).open(socket, from, state.clone()));
-        if accepted
-            .send(Connection::new(opening, state, deadline, slot))
-            .await
-            .is_err()
-        {
-            return;
-        }
+        serve(Connection::new(opening, state, deadline, slot));
     }
 }

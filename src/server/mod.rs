@@ -18,13 +18,12 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures_util::TryFutureExt as _;
-use futures_util::future::join;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use hyper_util::server::graceful::GracefulShutdown;
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::Service;
 
@@ -34,6 +33,7 @@ use crate::limits;
 use crate::security::channel::describe;
 pub use accept::{Bounds, descriptors_max};
 pub use backlog::BacklogBytes;
+use connection::Connection;
 pub use grpc::{grpc_timeout, is_grpc, is_http1};
 pub use open_streams::{OpenStream, TooManyStreams};
 pub use port_limits::PortUsage;
@@ -72,26 +72,21 @@ pub async fn serve<S>(
     S::Future: Send,
 {
     let (running, stopped) = watch::channel(());
-    let (accepted, mut incoming) = mpsc::channel(1);
-    let accepting = accept::accept(listener, bounds, accepted);
     let (server, service, open) = (settings.server(), service(stopped), GracefulShutdown::new());
-    let serving = async {
-        while let Some(connection) = incoming.recv().await {
-            let (service, state) = (service.clone(), connection.state());
-            let answer = service_fn(move |mut request: http::Request<Incoming>| {
-                request.extensions_mut().insert(state.clone());
-                grpc::call_with_deadline(&SystemClock, service.clone(), request.map(Body::new))
-            });
-            let served = open.watch(server.serve_connection(TokioIo::new(connection), answer).into_owned());
-            let task =
-                served.unwrap_or_else(|error| tracing::debug!(error = describe(&*error), "a connection has failed"));
-            TokioSpawn.spawn("connection", Box::pin(task));
-        }
+    let serve_connection = |connection: Connection| {
+        let (service, state) = (service.clone(), connection.state());
+        let answer = service_fn(move |mut request: http::Request<Incoming>| {
+            request.extensions_mut().insert(state.clone());
+            grpc::call_with_deadline(&SystemClock, service.clone(), request.map(Body::new))
+        });
+        let served = open.watch(server.serve_connection(TokioIo::new(connection), answer).into_owned());
+        let task = served.unwrap_or_else(|error| tracing::debug!(error = describe(&*error), "a connection has failed"));
+        TokioSpawn.spawn("connection", Box::pin(task));
     };
     tokio::select! {
         biased;
         () = stop => {}
-        _ = join(accepting, serving) => {}
+        () = accept::accept(listener, bounds, serve_connection) => {}
     }
     drop(running);
     tokio::select! {

@@ -4,10 +4,18 @@ use std::task::{Context, Waker};
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tokio::sync::mpsc;
 
 use super::*;
 use crate::env::{Spawn as _, TokioSpawn};
 use crate::security::Security;
+
+fn accepted_by(listener: TcpListener, bounds: Bounds) -> mpsc::UnboundedReceiver<Connection> {
+    let (sender, connections) = mpsc::unbounded_channel();
+    let accepting = accept::accept(listener, bounds, move |connection| drop(sender.send(connection)));
+    TokioSpawn.spawn("accept", Box::pin(accepting));
+    connections
+}
 
 /// Whether the other side keeps the connection open for some time.
 async fn stays_open(stream: &mut TcpStream) -> bool {
@@ -26,13 +34,12 @@ async fn a_connection_to_the_port_for_peers_must_make_a_call() {
     for is_for_peers in [false, true] {
         let listener = bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (accepted, mut connections) = mpsc::channel(8);
         let bounds = Bounds {
             start_max: Duration::from_millis(50),
             is_for_peers,
             ..Bounds::for_clients(2, &Security::default())
         };
-        TokioSpawn.spawn("accept", Box::pin(accept::accept(listener, bounds, accepted)));
+        let mut connections = accepted_by(listener, bounds);
         let mut idle = TcpStream::connect(address).await.unwrap();
         idle.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
         let mut connection = connections.recv().await.unwrap();
@@ -51,15 +58,7 @@ async fn a_connection_to_the_port_for_peers_must_make_a_call() {
 async fn a_full_port_closes_new_connections_and_keeps_the_others() {
     let listener = bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let (accepted, mut connections) = mpsc::channel(8);
-    TokioSpawn.spawn(
-        "accept",
-        Box::pin(accept::accept(
-            listener,
-            Bounds::for_clients(2, &Security::default()),
-            accepted,
-        )),
-    );
+    let mut connections = accepted_by(listener, Bounds::for_clients(2, &Security::default()));
     let mut first = TcpStream::connect(address).await.unwrap();
     let held = connections.recv().await.unwrap();
     let mut second = TcpStream::connect(address).await.unwrap();
@@ -78,9 +77,8 @@ async fn a_full_port_closes_new_connections_and_keeps_the_others() {
 async fn a_connection_of_http_1_ends_if_its_client_does_not_read() {
     let listener = bind("127.0.0.1:0").await.unwrap();
     let mut hung = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-    let (accepted, mut connections) = mpsc::channel(8);
     let bounds = Bounds::for_clients(1, &Security::default());
-    TokioSpawn.spawn("accept", Box::pin(accept::accept(listener, bounds, accepted)));
+    let mut connections = accepted_by(listener, bounds);
     let mut request = *b"GET /openapi.json HTTP/1.1\r\n\r\n";
     hung.write_all(&request).await.unwrap();
     let mut connection = connections.recv().await.unwrap();
