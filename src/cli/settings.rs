@@ -104,6 +104,7 @@ pub struct Settings {
     pub owner_locks_max: Option<u64>,
     /// The maximum number of clients that wait for the same lock [default: 65536]
     #[arg(long, env = "KAPU_LOCK_WAITERS_MAX", value_name = "N", value_parser = parse_limit)]
+    #[serde(deserialize_with = "limit")]
     pub lock_waiters_max: Option<NonZeroUsize>,
     /// The maximum number of clients that watch the locks of a partition [default: 4096]
     #[arg(long, env = "KAPU_WATCHERS_MAX", value_name = "N")]
@@ -111,6 +112,7 @@ pub struct Settings {
     /// The maximum number of open gRPC streams of all clients of this node; each takes 16 to 100 KiB. One connection
     /// can use at most half of the limit. Its first 8 streams are accepted even above the limit [default: 65536]
     #[arg(long, env = "KAPU_STREAMS_MAX", value_name = "N", value_parser = parse_limit)]
+    #[serde(deserialize_with = "limit")]
     pub streams_max: Option<NonZeroUsize>,
     /// The maximum number of locks of a session, or of a lease of etcd, in one partition: 1 to 4096 [default: 4096]
     #[arg(long, env = "KAPU_SESSION_LOCKS_MAX", value_name = "N")]
@@ -440,6 +442,11 @@ const fn check_threads(threads: usize) -> Result<usize, ConfigError> {
 fn parse_limit(text: &str) -> Result<NonZeroUsize, &'static str> {
     text.parse()
         .map_err(|_| "give a whole number of at least 1; this limit cannot be turned off")
+}
+
+fn limit<'de, D: Deserializer<'de>>(source: D) -> Result<Option<NonZeroUsize>, D::Error> {
+    let number = i64::deserialize(source)?;
+    parse_limit(&number.to_string()).map(Some).map_err(de::Error::custom)
 }
 
 /// One thread on small machines, where more threads would only compete; else one per core, up to the number that still

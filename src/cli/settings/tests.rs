@@ -87,6 +87,8 @@ fn bad_values_in_a_file_say_what_to_give() {
         ("peers = \"1\"", "give ID=HOST:PORT"),
         ("peers = 3", "give peers as"),
         ("partitions = -1", "-1"),
+        ("streams_max = 0", "cannot be turned off"),
+        ("lock_waiters_max = -1", "cannot be turned off"),
         ("[peers]\n1 = \"a:1\"\n01 = \"b:1\"", "contains node 1 twice"),
     ] {
         let message = Settings::from_toml(toml).unwrap_err().message;
