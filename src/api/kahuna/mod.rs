@@ -12,7 +12,7 @@ use super::entrance::{Answered, Entrance};
 use super::owner::owner_without_session;
 use crate::clock::{Clock, SystemClock, millis};
 use crate::error::RequestError;
-use crate::limits::{TTL_MS_MAX, TTL_MS_MIN};
+use crate::limits::{RESOURCE_BYTES_MAX, TTL_MS_MAX, TTL_MS_MIN};
 use crate::lock::{Acquire, Command, HoldId, Outcome, Query, Request};
 use crate::types::{AcquisitionId, Owner, Resource, check_ttl};
 use pb::{LockDurability, ResponseType};
@@ -24,6 +24,7 @@ mod pb {
 
 /// An ephemeral lock is kapu's lock with this text before its name.
 pub const EPHEMERAL_PREFIX: &str = ".ephemeral/";
+const EPHEMERAL_NAME_BYTES_MAX: usize = RESOURCE_BYTES_MAX - EPHEMERAL_PREFIX.len();
 
 /// A reason may repeat a value of the request. Only this many of its characters are sent.
 const REASON_CHARS_MAX: usize = 300;
@@ -151,12 +152,14 @@ impl Call<'_> {
 
     /// The name of the lock in kapu.
     fn name(&self) -> Result<Resource, Failure> {
-        let name = Resource::new(self.resource).map_err(Failure::invalid)?;
+        let check = |name: &str| Resource::new(name).map_err(Failure::invalid);
+        let bytes = self.resource.len();
         match LockDurability::try_from(self.durability) {
-            Ok(LockDurability::Ephemeral) => {
-                Resource::new(&format!("{EPHEMERAL_PREFIX}{name}")).map_err(Failure::invalid)
-            }
-            Ok(LockDurability::Persistent) if !self.resource.starts_with(EPHEMERAL_PREFIX) => Ok(name),
+            Ok(LockDurability::Ephemeral) if bytes > EPHEMERAL_NAME_BYTES_MAX => Err(Failure::invalid(format_args!(
+                "the name has {bytes} bytes; that of an ephemeral lock may have at most {EPHEMERAL_NAME_BYTES_MAX}"
+            ))),
+            Ok(LockDurability::Ephemeral) => check(&format!("{EPHEMERAL_PREFIX}{}", check(self.resource)?)),
+            Ok(LockDurability::Persistent) if !self.resource.starts_with(EPHEMERAL_PREFIX) => check(self.resource),
             Ok(LockDurability::Persistent) => Err(Failure::invalid(format_args!(
                 "the name of a persistent lock must not begin with {EPHEMERAL_PREFIX}"
             ))),
