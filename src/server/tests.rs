@@ -71,6 +71,17 @@ async fn a_full_port_closes_new_connections_and_keeps_the_others() {
     assert!(connections.recv().await.is_some(), "a slot that is free again is used");
 }
 
+/// Symptom: during a storm of new connections, calls on open ones took three times as long.
+#[tokio::test]
+async fn other_tasks_run_between_two_new_connections() {
+    let listener = bind("127.0.0.1:0").await.unwrap();
+    let connect = |_| TcpStream::connect(listener.local_addr().unwrap());
+    let _clients = futures_util::future::try_join_all((0..8).map(connect)).await.unwrap();
+    let mut connections = accepted_by(listener, Bounds::for_clients(8, &Security::default()));
+    connections.recv().await.unwrap();
+    assert!(connections.is_empty());
+}
+
 /// Symptom: clients of HTTP/1.1 that did not read their replies filled the port for ever.
 #[cfg(target_os = "linux")]
 #[tokio::test]
