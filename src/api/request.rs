@@ -53,17 +53,13 @@ struct Wait {
 }
 
 /// Sleeps in steps, because the process may be suspended (SIGSTOP, a paused VM). One timer would then expire before the
-/// node has read the bodies in its sockets. A step that takes twice its time, or more, is repeated.
+/// node has read the bodies in its sockets.
 async fn deadline(clock: Arc<dyn Clock>) {
     const STEPS: u32 = 10;
-    let (step, mut steps_left) = (limits::BODY_TIME_MAX / STEPS, STEPS);
-    while steps_left > 0 {
-        let start = clock.now();
-        clock.sleep(step).await;
-        if clock.now() < start + 2 * step {
-            steps_left -= 1;
-        }
+    for _ in 0..STEPS {
+        clock.sleep(limits::BODY_TIME_MAX / STEPS).await;
     }
+    clock.sleep(limits::BODY_GRACE).await;
 }
 
 /// The approximate memory of a call before its body arrives.

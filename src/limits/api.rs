@@ -71,6 +71,8 @@ pub const BODY_BYTES_MAX: usize = 6 * REQUEST_BYTES_MAX;
 pub const GRPC_BODY_BYTES_MAX: usize = 5 + REQUEST_BYTES_MAX;
 /// The maximum time in which the body of a REST request, or of a gRPC call with one request, must arrive.
 pub const BODY_TIME_MAX: Duration = Duration::from_secs(10);
+/// After that time, the node still reads for this long. It may have been suspended while the body arrived.
+pub const BODY_GRACE: Duration = Duration::from_millis(100);
 /// The maximum number of items in one page of a list over REST.
 pub const PAGE_ITEMS_MAX: usize = 1000;
 /// Such a page also ends with the item at which its JSON reaches this number of bytes.

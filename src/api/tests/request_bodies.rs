@@ -255,12 +255,12 @@ async fn an_unfinished_body_keeps_no_buffer_of_the_transport() {
 #[tokio::test(start_paused = true)]
 async fn a_pause_of_the_node_does_not_use_up_the_time_for_a_body() {
     let ((port, _stop), connection) = (port_of(Double::unused()), ConnectionState::default());
-    for percent in [66, 99] {
+    for times in [[6_600, 60_000, 1_000], [9_600, 60_000, 50], [9_600, 600, 50]] {
+        let [before, pause, after] = times.map(Duration::from_millis);
         let mut call = Box::pin(send(&port, &connection, "/v1/lock", unfinished_body("")));
-        assert!(within(limits::BODY_TIME_MAX * percent / 100, &mut call).await.is_none());
-        paused::clock().sleep(6 * limits::BODY_TIME_MAX).await;
-        let time_left = limits::BODY_TIME_MAX * (100 - percent) / 100;
-        assert!(within(time_left, &mut call).await.is_none(), "{percent}");
+        assert!(within(before, &mut call).await.is_none());
+        paused::clock().sleep(pause).await;
+        assert!(within(after, &mut call).await.is_none(), "{times:?}");
         assert_eq!(call.await.status(), 503);
     }
 }
