@@ -168,7 +168,10 @@ impl Drop for RequestBody {
         if !port.has_stopped() {
             let (mut body, stopped) = (std::mem::take(&mut self.body), port.stopped());
             let timer = port.options.clock.sleep(limits::ENDED_CALL_READ_TIME_MAX);
+            let mut backlog = self.connection.new_request_counter();
+            backlog.add(limits::CALL_COST_BYTES);
             let discard = async move {
+                let _backlog = backlog;
                 let read = async { while let Some(Ok(_)) = body.frame().await {} };
                 tokio::select! {
                     biased;

@@ -216,6 +216,7 @@ async fn unfinished_requests_count_until_their_calls_end() {
             "{path}: {for_each_call}"
         );
         calls.await;
+        paused::clock().sleep(2 * limits::ENDED_CALL_READ_TIME_MAX).await;
         assert_eq!(connection.port_usage().unfinished.bytes, 0, "{path}");
     }
 }
@@ -310,4 +311,16 @@ async fn the_head_of_a_request_has_a_limit() {
         let reply = read_until_closed(&format!("{start}{cookie}{end}")).await;
         assert!(reply.starts_with(status), "{reply}");
     }
+}
+
+/// Symptom: refused calls whose bodies did not end took 450 MB, and no connection was closed.
+#[tokio::test(start_paused = true)]
+async fn a_refused_call_counts_as_unfinished_while_the_node_reads_its_rest() {
+    let ((port, _stop), connection) = (port_of(Double::unused()), ConnectionState::with_limits());
+    for _ in 0..10 {
+        send(&port, &connection, "/v1/nothing", unfinished_body("")).await;
+    }
+    assert_eq!(connection.port_usage().unfinished.bytes, 10 * limits::CALL_COST_BYTES);
+    paused::clock().sleep(2 * limits::ENDED_CALL_READ_TIME_MAX).await;
+    assert_eq!(connection.port_usage().unfinished.bytes, 0);
 }
