@@ -22,9 +22,10 @@ pub fn is_http1(version: Version) -> bool {
 pub fn is_grpc<B>(request: &Request<B>) -> bool {
     let service = request.uri().path().split('/').nth(1).unwrap_or_default();
     let content_type = request.headers().get(CONTENT_TYPE);
+    let suffix = content_type.and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
     request.version() == Version::HTTP_2
         && service.bytes().any(|byte| byte.is_ascii_uppercase())
-        && content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+        && suffix.is_some_and(|suffix| !suffix.starts_with(b"-web"))
 }
 
 /// The header `grpc-timeout`, which has a number and a unit. `None` if it is missing or invalid.

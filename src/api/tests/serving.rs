@@ -107,10 +107,14 @@ async fn grpc_over_http_1_is_refused_before_its_body() {
 #[tokio::test]
 async fn a_grpc_service_refuses_other_content_types() {
     let (port, _stop) = port_of(Double::unused());
-    for path in ["/kapu.v1.LockService/TryLock", "/Locker/TryLock", "/v3lockpb.Lock/Lock"] {
+    for (path, content_type) in [
+        ("/kapu.v1.LockService/TryLock", "application/json"),
+        ("/Locker/TryLock", "application/grpc-web+proto"),
+        ("/v3lockpb.Lock/Lock", ""),
+    ] {
         let request = http::Request::post(path).version(http::Version::HTTP_2);
         let request = request
-            .header("content-type", "application/json")
+            .header("content-type", content_type)
             .body(Body::new("{}".to_owned()));
         assert_eq!(
             port.clone().oneshot(request.unwrap()).await.unwrap().status(),
