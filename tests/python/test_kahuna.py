@@ -55,13 +55,13 @@ def test_empty_names_and_owners_are_invalid(locker, name, durability):
         assert call(name, b"", durability=durability).Type == kahuna.INVALID_INPUT
 
 
-def test_the_error_for_a_long_ephemeral_name_has_its_own_length_and_limit(follower):
+def test_the_error_for_an_ephemeral_name_has_its_own_length_and_limit(follower):
     def get(length):
         return follower.post("/v1/locks/get-info", resource="a" * length).json()
 
     assert get(1013)["type"] != kahuna.INVALID_INPUT
-    for length in 1014, 2000:
-        assert f"{length} bytes" in get(length)["detail"] and "at most 1013" in get(length)["detail"]
+    for length in 0, 1014, 2000:
+        assert f"{length} bytes" in get(length)["detail"] and "1 to 1013" in get(length)["detail"]
 
 
 def test_leases_outside_the_limits_are_invalid(locker, name):

@@ -155,10 +155,12 @@ impl Call<'_> {
         let check = |name: &str| Resource::new(name).map_err(Failure::invalid);
         let bytes = self.resource.len();
         match LockDurability::try_from(self.durability) {
-            Ok(LockDurability::Ephemeral) if bytes > EPHEMERAL_NAME_BYTES_MAX => Err(Failure::invalid(format_args!(
-                "the name has {bytes} bytes; that of an ephemeral lock may have at most {EPHEMERAL_NAME_BYTES_MAX}"
-            ))),
-            Ok(LockDurability::Ephemeral) => check(&format!("{EPHEMERAL_PREFIX}{}", check(self.resource)?)),
+            Ok(LockDurability::Ephemeral) if !(1..=EPHEMERAL_NAME_BYTES_MAX).contains(&bytes) => {
+                Err(Failure::invalid(format_args!(
+                    "the name has {bytes} bytes; give 1 to {EPHEMERAL_NAME_BYTES_MAX} bytes for an ephemeral lock"
+                )))
+            }
+            Ok(LockDurability::Ephemeral) => check(&format!("{EPHEMERAL_PREFIX}{}", self.resource)),
             Ok(LockDurability::Persistent) if !self.resource.starts_with(EPHEMERAL_PREFIX) => check(self.resource),
             Ok(LockDurability::Persistent) => Err(Failure::invalid(format_args!(
                 "the name of a persistent lock must not begin with {EPHEMERAL_PREFIX}"
