@@ -8,40 +8,70 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::rest::{Kind, Problem};
-use super::{Backend, grpc};
+use super::{Backend, grpc, kahuna};
 use crate::error::RequestError;
 use crate::server::is_grpc;
 
 const NAME: &str = "kapu-cluster";
 
+enum Refusal {
+    Invalid(String),
+    OtherCluster(RequestError),
+    /// Programs get `error`, which says that no leader is known. `reason` tells people why the node has not joined.
+    NoCluster {
+        error: RequestError,
+        reason: String,
+    },
+}
+
 /// The reply to a call that this node must not execute. A call without the header is for any cluster.
 pub fn refusal<B>(request: &Request<B>, backend: &dyn Backend) -> Option<Response<Body>> {
-    // A proxy may add its own value to that of the client. All must match.
-    let mut values = request.headers().get_all(NAME).iter();
-    values.find_map(|value| match String::from_utf8_lossy(value.as_bytes()).parse() {
-        Ok(cluster) => backend
-            .require_cluster(cluster)
-            .err()
-            .map(|error| wrong_node(request, error)),
-        Err(error) => Some(invalid(request, &format!("the header {NAME}: {error}"))),
+    // A proxy may add its own value to that of the client, in a new line or after a comma. All must match.
+    let lines = request.headers().get_all(NAME).iter();
+    let mut values = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
+    let refusal = values.find_map(|value| check(value.trim_ascii(), backend).err())?;
+    let path = request.uri().path();
+    Some(match is_grpc(request) {
+        true => refusal.into_grpc(path).into_http(),
+        false => refusal.into_rest(path).map(Body::new),
     })
 }
 
-fn invalid<B>(request: &Request<B>, reason: &str) -> Response<Body> {
-    match is_grpc(request) {
-        true => grpc::invalid_input(reason).into_http(),
-        false => Problem::new(Kind::InvalidInput, reason).into_response().map(Body::new),
-    }
+fn check(value: &[u8], backend: &dyn Backend) -> Result<(), Refusal> {
+    let cluster = String::from_utf8_lossy(value).parse();
+    let cluster = cluster.map_err(|error| Refusal::Invalid(format!("the header {NAME}: {error}")))?;
+    backend.require_cluster(cluster).map_err(|error| match error {
+        RequestError::OtherCluster(_) => Refusal::OtherCluster(error),
+        _ => Refusal::NoCluster {
+            reason: backend.not_ready().unwrap_or_else(|| error.to_string()),
+            error,
+        },
+    })
 }
 
-fn wrong_node<B>(request: &Request<B>, error: RequestError) -> Response<Body> {
-    if !is_grpc(request) {
-        return Problem::from(error).into_response().map(Body::new);
+impl Refusal {
+    fn into_grpc(self, path: &str) -> Status {
+        let (status, reason) = match self {
+            Self::Invalid(reason) => return grpc::invalid_input(&reason),
+            Self::OtherCluster(error) => (grpc::status_of(&error), error.to_string()),
+            Self::NoCluster { error, reason } => (grpc::status_of(&error), reason),
+        };
+        let code = match path.starts_with("/kapu.") {
+            true => status.code(),
+            // Other clients do not know kapu's errors. This code tells them that another attempt may succeed.
+            false => Code::Unavailable,
+        };
+        Status::with_metadata(code, reason, status.metadata().clone())
     }
-    let status = grpc::status_of(&error);
-    match request.uri().path().starts_with("/kapu.") {
-        true => status.into_http(),
-        // Other clients do not know kapu's errors. They also get this code at an address where nothing listens.
-        false => Status::with_metadata(Code::Unavailable, status.message(), status.metadata().clone()).into_http(),
+
+    fn into_rest(self, path: &str) -> axum::response::Response {
+        match self {
+            Self::Invalid(reason) => Problem::new(Kind::InvalidInput, reason).into_response(),
+            Self::OtherCluster(error) => Problem::from(error).into_response(),
+            Self::NoCluster { reason, .. } => match kahuna::must_retry(path, &reason) {
+                Some(reply) => reply.into_response(),
+                None => Problem::new(Kind::Unavailable, reason).into_response(),
+            },
+        }
     }
 }

@@ -15,6 +15,13 @@ use super::{Call, Failure, Operation, Reply, ResponseType};
 use crate::api::Entrance;
 use crate::api::rest::{Json, Kind, Problem, apply_timeout, parse, read};
 
+const PATHS: [(&str, Operation); 4] = [
+    ("/v1/locks/try-lock", Operation::TryLock),
+    ("/v1/locks/try-extend", Operation::Extend),
+    ("/v1/locks/try-unlock", Operation::Unlock),
+    ("/v1/locks/get-info", Operation::Get),
+];
+
 /// All fields that [`execute`] reads.
 const FIELDS: [&str; 5] = ["resource", "owner", "lockId", "expiresMs", "durability"];
 
@@ -111,11 +118,11 @@ fn is_one_of(name: &str, names: &[&str]) -> bool {
 }
 
 pub fn router() -> Router {
-    Router::new()
-        .route("/v1/locks/try-lock", route(Operation::TryLock))
-        .route("/v1/locks/try-extend", route(Operation::Extend))
-        .route("/v1/locks/try-unlock", route(Operation::Unlock))
-        .route("/v1/locks/get-info", route(Operation::Get))
+    PATHS
+        .into_iter()
+        .fold(Router::new(), |router, (path, operation)| {
+            router.route(path, route(operation))
+        })
         .route_layer(middleware::from_fn(apply_timeout))
 }
 
@@ -130,6 +137,19 @@ async fn answer(entrance: Entrance, operation: Operation, body: Result<Body, Pro
         Err(problem) if problem.kind == Kind::Unavailable => Failure(ResponseType::MustRetry, problem.detail).into(),
         Err(problem) => return Err(problem),
     };
+    Ok(encode(operation, reply))
+}
+
+/// The reply of a node that cannot serve; `None` if the path is not one of Kahuna.
+pub fn must_retry(path: &str, reason: &str) -> Option<Json<Value>> {
+    let (_, operation) = PATHS.into_iter().find(|(known, _)| *known == path)?;
+    Some(encode(
+        operation,
+        Failure(ResponseType::MustRetry, reason.to_owned()).into(),
+    ))
+}
+
+fn encode(operation: Operation, reply: Reply) -> Json<Value> {
     let mut json =
         json!({ "servedFrom": reply.served_from(), "type": reply.r#type, "fencingToken": reply.fencing_token });
     if matches!(operation, Operation::Get) {
@@ -139,7 +159,7 @@ async fn answer(entrance: Entrance, operation: Operation, body: Result<Body, Pro
     if let Some(detail) = reply.detail {
         json["detail"] = detail.into();
     }
-    Ok(Json(json))
+    Json(json)
 }
 
 async fn execute(entrance: &Entrance, operation: Operation, body: &Body) -> Result<Reply, Failure> {

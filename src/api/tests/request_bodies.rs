@@ -35,7 +35,7 @@ async fn send_http1(port: &Guarded, path: &str, body: Body) -> (u16, bool) {
     )
 }
 
-async fn json_of(response: http::Response<Body>) -> serde_json::Value {
+pub async fn json_of(response: http::Response<Body>) -> serde_json::Value {
     serde_json::from_slice(&response.into_body().collect().await.unwrap().to_bytes()).unwrap()
 }
 
