@@ -40,19 +40,19 @@ pub trait Backend: Send + Sync + 'static {
     fn loads(&self) -> Vec<u64> {
         Vec::new()
     }
-    /// Checks that the node accepts requests for this cluster.
+    /// Checks that the node accepts requests for this cluster. Any cluster passes until the node has joined.
     fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError>;
-    /// Checks the cluster of a request that may be forwarded. A node without a cluster refuses it, because the node may
-    /// join another cluster before the request is executed.
-    fn require_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {
-        if self.cluster().is_none() {
-            return Err(NotLeader::without_leader(PartitionId::default(), self.partitions()).into());
+    /// Fails until the node has joined a cluster. A request that may be forwarded needs this check first. Otherwise the
+    /// node could join another cluster, and forward the request there.
+    fn check_joined(&self) -> Result<(), RequestError> {
+        match self.cluster() {
+            Some(_) => Ok(()),
+            None => Err(NotLeader::without_leader(PartitionId::default(), self.partitions()).into()),
         }
-        self.check_cluster(cluster)
     }
     /// As [`LockHandle::check_term`].
     fn check_term(&self, request: &Request, term: Term) -> Result<(), RequestError>;
-    /// The cluster of the node. Until it is known, the node accepts requests for any cluster.
+    /// The cluster of the node; `None` until it has joined.
     fn cluster(&self) -> Option<ClusterId>;
     /// The number of partitions of the cluster.
     fn partitions(&self) -> u32;

@@ -1,6 +1,9 @@
 //! The header `kapu-cluster`, with which a call of any protocol names the cluster that it is for.
 //!
 //! An outdated address may belong to another cluster, which would grant a lock that is held in the right one.
+//!
+//! `Guarded` checks the header once for each call or stream. The field `cluster_id` of a message is checked separately,
+//! in `grpc/pipeline.rs` and `grpc/cluster.rs`.
 
 use axum::response::IntoResponse as _;
 use http::{Request, Response};
@@ -17,8 +20,8 @@ const NAME: &str = "kapu-cluster";
 enum Refusal {
     Invalid(String),
     OtherCluster(RequestError),
-    /// Programs get `error`, which says that no leader is known. `reason` tells people why the node has not joined.
-    NoCluster {
+    /// `error` gives the gRPC code and metadata. `reason` is the message: why the node has not joined.
+    NotJoined {
         error: RequestError,
         reason: String,
     },
@@ -40,13 +43,11 @@ pub fn refusal<B>(request: &Request<B>, backend: &dyn Backend) -> Option<Respons
 fn check(value: &[u8], backend: &dyn Backend) -> Result<(), Refusal> {
     let cluster = String::from_utf8_lossy(value).parse();
     let cluster = cluster.map_err(|error| Refusal::Invalid(format!("the header {NAME}: {error}")))?;
-    backend.require_cluster(cluster).map_err(|error| match error {
-        RequestError::OtherCluster(_) => Refusal::OtherCluster(error),
-        _ => Refusal::NoCluster {
-            reason: backend.not_ready().unwrap_or_else(|| error.to_string()),
-            error,
-        },
-    })
+    backend.check_joined().map_err(|error| Refusal::NotJoined {
+        reason: backend.not_ready().unwrap_or_else(|| error.to_string()),
+        error,
+    })?;
+    backend.check_cluster(cluster).map_err(Refusal::OtherCluster)
 }
 
 impl Refusal {
@@ -54,7 +55,7 @@ impl Refusal {
         let (status, reason) = match self {
             Self::Invalid(reason) => return grpc::invalid_input(&reason),
             Self::OtherCluster(error) => (grpc::status_of(&error), error.to_string()),
-            Self::NoCluster { error, reason } => (grpc::status_of(&error), reason),
+            Self::NotJoined { error, reason } => (grpc::status_of(&error), reason),
         };
         let code = match path.starts_with("/kapu.") {
             true => status.code(),
@@ -68,7 +69,7 @@ impl Refusal {
         match self {
             Self::Invalid(reason) => Problem::new(Kind::InvalidInput, reason).into_response(),
             Self::OtherCluster(error) => Problem::from(error).into_response(),
-            Self::NoCluster { reason, .. } => match kahuna::must_retry(path, &reason) {
+            Self::NotJoined { reason, .. } => match kahuna::must_retry_reply(path, &reason) {
                 Some(reply) => reply.into_response(),
                 None => Problem::new(Kind::Unavailable, reason).into_response(),
             },

@@ -222,9 +222,9 @@ impl Entrance {
         self.port.backend.check_term(request, term)
     }
 
-    /// As [`super::Backend::require_cluster`].
-    pub fn require_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {
-        self.port.backend.require_cluster(cluster)
+    /// As [`super::Backend::check_joined`].
+    pub fn check_joined(&self) -> Result<(), RequestError> {
+        self.port.backend.check_joined()
     }
 
     /// As [`super::Backend::submit_locally`], if the sender has the permission.

@@ -180,12 +180,30 @@ impl Port {
         Ok(Principal::Client(client))
     }
 
+    /// Checks the cluster of a call, and counts the call if it is a stream. The error is the reply.
+    fn admit(
+        &self,
+        request: &Request<RequestBody>,
+        connection: &ConnectionState,
+        kind: CallKind,
+    ) -> Result<Option<OpenStream>, Box<Response<Body>>> {
+        if let Some(refusal) = cluster_header::refusal(request, &*self.backend) {
+            return Err(refusal.into());
+        }
+        let counted = match kind {
+            CallKind::Single => Ok(None),
+            CallKind::ServerStream | CallKind::Bidirectional => connection.open_stream(),
+        };
+        counted.map_err(|full| Box::new(grpc::status_of_full(&full.to_string()).into_http()))
+    }
+
     /// The reply to an unknown client. It is the same for all paths, except for open probes.
     fn refuse(&self, request: &Request<Body>, denied: Denied) -> Response<Body> {
         ConnectionState::of(request.extensions()).count_refusal();
         if self.options.open_probes
             && let Some(status) = health::probe(request.uri().path(), &*self.backend)
         {
+            // A load balancer without credentials must also detect a node of another cluster.
             let status = cluster_header::refusal(request, &*self.backend).map_or(status, |refusal| refusal.status());
             return status.into_response().map(Body::new);
         }
@@ -245,19 +263,12 @@ impl Service<Request<Body>> for Guarded {
             }
         };
         let mut request = RequestBody::wrap(request, &self.port, kind);
-        let admitted = match (cluster_header::refusal(&request, &*self.port.backend), kind) {
-            (Some(refusal), _) => Err(refusal),
-            (None, CallKind::Single) => Ok(None),
-            (None, CallKind::ServerStream | CallKind::Bidirectional) => connection
-                .open_stream()
-                .map_err(|full| grpc::status_of_full(&full.to_string()).into_http()),
-        };
-        let stream = match admitted {
+        let stream = match self.port.admit(&request, &connection, kind) {
             Ok(stream) => stream,
             Err(refusal) => {
                 // Before `finish`: with HTTP/1, this marks the connection for closing.
                 drop(request);
-                return Either::Right(ok(response::finish(refusal, connection, None)));
+                return Either::Right(ok(response::finish(*refusal, connection, None)));
             }
         };
         let entrance = Entrance::new(Arc::clone(&self.port), principal, connection.clone());

@@ -9,7 +9,6 @@ use super::failure::{put, status_of};
 use super::pipeline::Pipeline;
 use super::timeout_of;
 use crate::api::entrance::{Answered, Entrance, LEADER_KEY};
-use crate::types::ClusterId;
 use crate::wire::{decode_operation, outcome_to_reply, pb};
 use pb::lock_service_server::LockService;
 use pb::pipeline_request::Operation;
@@ -23,7 +22,7 @@ impl LockApi {
         let (entrance, timeout) = (Entrance::of(&request), timeout_of(request.metadata()));
         let answered = async {
             // A node without a cluster refuses at once, so that the client tries another one.
-            entrance.require_cluster(ClusterId::default())?;
+            entrance.check_joined()?;
             entrance.request(decode_operation(request.into_inner())?, timeout).await
         };
         let Answered { outcome, leader } = answered.await.map_err(|error| status_of(&error))?;

@@ -159,7 +159,10 @@ impl Pipeline {
     fn submit(&mut self, request: pb::PipelineRequest) {
         let (timeout, forward, cluster) = (timeout_of(&request), request.forward, ClusterId(request.cluster_id));
         let accepted = match forward {
-            true => self.entrance.require_cluster(cluster),
+            true => self
+                .entrance
+                .check_joined()
+                .and_then(|()| self.entrance.check_cluster(cluster)),
             false => self.check_cluster(cluster),
         };
         let (kind, counted) = self.open.add(&request);

@@ -16,7 +16,7 @@ use crate::limits::{RESOURCE_BYTES_MAX, TTL_MS_MAX, TTL_MS_MIN};
 use crate::lock::{Acquire, Command, HoldId, Outcome, Query, Request};
 use crate::types::{AcquisitionId, Owner, Resource, check_ttl};
 use pb::{LockDurability, ResponseType};
-pub use rest::must_retry;
+pub use rest::must_retry_reply;
 
 #[expect(clippy::all, reason = "generated")]
 mod pb {

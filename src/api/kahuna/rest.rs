@@ -141,7 +141,7 @@ async fn answer(entrance: Entrance, operation: Operation, body: Result<Body, Pro
 }
 
 /// The reply of a node that cannot serve; `None` if the path is not one of Kahuna.
-pub fn must_retry(path: &str, reason: &str) -> Option<Json<Value>> {
+pub fn must_retry_reply(path: &str, reason: &str) -> Option<Json<Value>> {
     let (_, operation) = PATHS.into_iter().find(|(known, _)| *known == path)?;
     Some(encode(
         operation,
