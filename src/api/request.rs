@@ -52,8 +52,8 @@ struct Wait {
     backlog: BacklogBytes,
 }
 
-/// Sleeps in steps, because the process may be suspended (SIGSTOP, a paused VM). One timer would then expire before the
-/// node has read the bodies in its sockets.
+/// The process may be suspended (SIGSTOP, a paused VM) while a body arrives. With steps, a suspension uses up only one
+/// of them. If that is the last one, the node reads its sockets during [`limits::BODY_GRACE`].
 async fn deadline(clock: Arc<dyn Clock>) {
     const STEPS: u32 = 10;
     for _ in 0..STEPS {

@@ -71,7 +71,7 @@ pub const BODY_BYTES_MAX: usize = 6 * REQUEST_BYTES_MAX;
 pub const GRPC_BODY_BYTES_MAX: usize = 5 + REQUEST_BYTES_MAX;
 /// The maximum time in which the body of a REST request, or of a gRPC call with one request, must arrive.
 pub const BODY_TIME_MAX: Duration = Duration::from_secs(10);
-/// After that time, the node still reads for this long. It may have been suspended while the body arrived.
+/// Extra time after [`BODY_TIME_MAX`], in which a node that was suspended reads its sockets.
 pub const BODY_GRACE: Duration = Duration::from_millis(100);
 /// The maximum number of items in one page of a list over REST.
 pub const PAGE_ITEMS_MAX: usize = 1000;

@@ -106,7 +106,7 @@ pub async fn accept(listener: TcpListener, bounds: Bounds, serve: impl Fn(Connec
         }
         let opening = Box::pin(Arc::clone(&handshakes).open(socket, from, state.clone()));
         serve(Connection::new(opening, state, deadline, slot));
-        // Open connections come first. Otherwise a storm of new ones delays them, and takes five times the memory.
+        // Lets existing connections run. Otherwise a burst of new ones delays their calls, and takes much more memory.
         tokio::task::yield_now().await;
     }
 }

@@ -19,11 +19,12 @@ pub fn is_http1(version: Version) -> bool {
 ///
 /// The content type is not enough: an application may copy the headers of a gRPC call into a REST call. So the first
 /// segment of the path must also have a capital letter. All gRPC services have one, and no REST path has.
+/// gRPC-Web does not count, because its replies have another form.
 pub fn is_grpc<B>(request: &Request<B>) -> bool {
     let service = request.uri().path().split('/').nth(1).unwrap_or_default();
     let content_type = request.headers().get(CONTENT_TYPE);
     let suffix = content_type.and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
-    request.version() == Version::HTTP_2
+    !is_http1(request.version())
         && service.bytes().any(|byte| byte.is_ascii_uppercase())
         && suffix.is_some_and(|suffix| !suffix.starts_with(b"-web"))
 }
