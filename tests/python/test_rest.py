@@ -309,6 +309,12 @@ def test_calls_for_another_cluster_or_from_a_web_page_change_nothing(follower, n
     success(send({"kapu-cluster": follower.status()["cluster_id"]}))
 
 
+def test_a_watch_tells_a_proxy_not_to_buffer_its_events(follower, name):
+    """Symptom: a watch through nginx showed nothing."""
+    with follower.send("GET", "/v1/watch", params={"resource": name}, stream=True) as reply:
+        assert reply.headers["x-accel-buffering"] == "no"
+
+
 def test_a_full_line_refuses_the_next_waiter(tmp_path, threads, name):
     limit = ["--lock-waiters-max", 1]
     with Cluster(tmp_path, ["--priority", 0, *limit], limit, limit) as cluster:

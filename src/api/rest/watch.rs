@@ -102,7 +102,9 @@ pub async fn watch(
         let _permit = &permit;
         Ok::<_, Infallible>(event)
     });
-    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(COMMENT_INTERVAL)))
+    let events = Sse::new(events).keep_alive(KeepAlive::new().interval(COMMENT_INTERVAL));
+    // Otherwise nginx holds the events back until its buffer is full.
+    Ok(([("x-accel-buffering", "no")], events))
 }
 
 /// How much of [`WATCHED_PARTITIONS_MAX`] a watch uses.
