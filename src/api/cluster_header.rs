@@ -10,29 +10,27 @@ use http::{Request, Response};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use super::port::Port;
 use super::rest::{Kind, Problem};
-use super::{Backend, grpc, kahuna};
+use super::{grpc, kahuna};
 use crate::error::RequestError;
 use crate::server::is_grpc;
 
 const NAME: &str = "kapu-cluster";
 
+/// Each text is the message for people. An error gives the gRPC code and metadata.
 enum Refusal {
     Invalid(String),
-    OtherCluster(RequestError),
-    /// `error` gives the gRPC code and metadata. `reason` is the message: why the node has not joined.
-    NotJoined {
-        error: RequestError,
-        reason: String,
-    },
+    NotJoined(RequestError, String),
+    OtherCluster(RequestError, String),
 }
 
 /// The reply to a call that this node must not execute. A call without the header is for any cluster.
-pub fn refusal<B>(request: &Request<B>, backend: &dyn Backend) -> Option<Response<Body>> {
+pub fn refusal<B>(request: &Request<B>, port: &Port) -> Option<Response<Body>> {
     // A proxy may add its own value to that of the client, in a new line or after a comma. All must match.
     let lines = request.headers().get_all(NAME).iter();
     let mut values = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
-    let refusal = values.find_map(|value| check(value.trim_ascii(), backend).err())?;
+    let refusal = values.find_map(|value| check(value.trim_ascii(), port).err())?;
     let path = request.uri().path();
     Some(match is_grpc(request) {
         true => refusal.into_grpc(path).into_http(),
@@ -40,22 +38,29 @@ pub fn refusal<B>(request: &Request<B>, backend: &dyn Backend) -> Option<Respons
     })
 }
 
-fn check(value: &[u8], backend: &dyn Backend) -> Result<(), Refusal> {
+fn check(value: &[u8], port: &Port) -> Result<(), Refusal> {
     let cluster = String::from_utf8_lossy(value).parse();
     let cluster = cluster.map_err(|error| Refusal::Invalid(format!("the header {NAME}: {error}")))?;
-    backend.check_joined().map_err(|error| Refusal::NotJoined {
-        reason: backend.not_ready().unwrap_or_else(|| error.to_string()),
-        error,
+    port.backend.check_joined().map_err(|error| {
+        let reason = port.backend.not_ready().unwrap_or_else(|| error.to_string());
+        Refusal::NotJoined(error, reason)
     })?;
-    backend.check_cluster(cluster).map_err(Refusal::OtherCluster)
+    port.backend.check_cluster(cluster).map_err(|error| {
+        // Behind a proxy, the client knows neither the node nor the header.
+        let (address, own) = (&port.client_address, port.backend.cluster().unwrap_or_default());
+        let reason = format!(
+            "the header {NAME} is {cluster}, but the node at {address} belongs to another cluster, {own}; correct \
+             the address. Change the header only if that cluster has replaced yours"
+        );
+        Refusal::OtherCluster(error, reason)
+    })
 }
 
 impl Refusal {
     fn into_grpc(self, path: &str) -> Status {
         let (status, reason) = match self {
             Self::Invalid(reason) => return grpc::invalid_input(&reason),
-            Self::OtherCluster(error) => (grpc::status_of(&error), error.to_string()),
-            Self::NotJoined { error, reason } => (grpc::status_of(&error), reason),
+            Self::NotJoined(error, reason) | Self::OtherCluster(error, reason) => (grpc::status_of(&error), reason),
         };
         let code = match path.starts_with("/kapu.") {
             true => status.code(),
@@ -68,8 +73,8 @@ impl Refusal {
     fn into_rest(self, path: &str) -> axum::response::Response {
         match self {
             Self::Invalid(reason) => Problem::new(Kind::InvalidInput, reason).into_response(),
-            Self::OtherCluster(error) => Problem::from(error).into_response(),
-            Self::NotJoined { reason, .. } => match kahuna::must_retry_reply(path, &reason) {
+            Self::OtherCluster(_, reason) => Problem::new(Kind::OtherCluster, reason).into_response(),
+            Self::NotJoined(_, reason) => match kahuna::must_retry_reply(path, &reason) {
                 Some(reply) => reply.into_response(),
                 None => Problem::new(Kind::Unavailable, reason).into_response(),
             },

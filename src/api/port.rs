@@ -187,7 +187,7 @@ impl Port {
         connection: &ConnectionState,
         kind: CallKind,
     ) -> Result<Option<OpenStream>, Box<Response<Body>>> {
-        if let Some(refusal) = cluster_header::refusal(request, &*self.backend) {
+        if let Some(refusal) = cluster_header::refusal(request, self) {
             return Err(refusal.into());
         }
         let counted = match kind {
@@ -204,7 +204,7 @@ impl Port {
             && let Some(status) = health::probe(request.uri().path(), &*self.backend)
         {
             // A load balancer without credentials must also detect a node of another cluster.
-            let status = cluster_header::refusal(request, &*self.backend).map_or(status, |refusal| refusal.status());
+            let status = cluster_header::refusal(request, self).map_or(status, |refusal| refusal.status());
             return status.into_response().map(Body::new);
         }
         self.refusals

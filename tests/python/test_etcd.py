@@ -31,7 +31,8 @@ def test_only_the_cluster_that_a_call_names_grants_the_lock(follower, name):
             return lock_pb2_grpc.LockStub(channel).Lock.future(request, timeout=TIMEOUT, metadata=metadata)
 
         refused = lock("0123456789abcdef")
-        assert refused.code() == grpc.StatusCode.UNAVAILABLE and "another cluster" in refused.details()
+        assert refused.code() == grpc.StatusCode.UNAVAILABLE
+        assert f"is 0123456789abcdef, but the node at {follower.address} belongs" in refused.details()
         assert follower.holder(name) is None
         granted = lock(follower.status()["cluster_id"]).result()
         assert granted.header.revision == follower.holder(name)["fencing_token"]
