@@ -158,7 +158,7 @@ impl Call<'_> {
         match LockDurability::try_from(self.durability) {
             Ok(LockDurability::Ephemeral) if !(1..=EPHEMERAL_NAME_BYTES_MAX).contains(&bytes) => {
                 Err(Failure::invalid(format_args!(
-                    "the name has {bytes} bytes; give 1 to {EPHEMERAL_NAME_BYTES_MAX} bytes for an ephemeral lock"
+                    "the resource name has {bytes} bytes; give 1 to {EPHEMERAL_NAME_BYTES_MAX} bytes for an ephemeral lock"
                 )))
             }
             Ok(LockDurability::Ephemeral) => check(&format!("{EPHEMERAL_PREFIX}{}", self.resource)),
