@@ -11,6 +11,13 @@ pub const CONNECTION_STREAMS_MAX: u32 = 4 * 1024;
 pub const STREAMS_MAX_DEFAULT: usize = 64 * 1024;
 /// Each connection may have this many gRPC streams, even if the node then exceeds `--streams-max`.
 pub const CONNECTION_STREAMS_RESERVED: usize = 8;
+/// When the tasks of this many calls of clients have not run yet, connections of HTTP/2 read only their reserved calls.
+/// Before that, each thread may read [`CONNECTION_STREAMS_MAX`] more.
+pub const QUEUED_CALLS_MAX: usize = 1024;
+/// The number of calls that each connection may still queue at [`QUEUED_CALLS_MAX`].
+pub const CONNECTION_CALLS_RESERVED: usize = 4;
+/// The pause in which a connection lets its calls run. A yield is not enough: HTTP/2 would read again in the same task.
+pub const READ_PAUSE: Duration = Duration::from_millis(1);
 /// The maximum number of etcd's calls that wait on one connection: `Lock`, `Campaign` and `Observe`. Above it they are
 /// refused, so that the calls which renew and free the locks still get a stream.
 pub const CONNECTION_WAITERS_MAX: usize = CONNECTION_STREAMS_MAX as usize / 4 * 3;

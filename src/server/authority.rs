@@ -7,11 +7,6 @@
 //!
 //! The C library does not compress this header. So it is enough to search the frames with headers for its name.
 
-use super::connection::PREFACE_BYTES;
-
-const FRAME_HEAD_BYTES: usize = 9;
-const HEADERS: u8 = 1;
-const CONTINUATION: u8 = 9;
 /// The name of the header after its length, as RFC 7541 encodes it.
 const NAME: &[u8] = b"\x0a:authority";
 /// A length takes seven bits of each byte.
@@ -19,14 +14,8 @@ const LENGTH_BITS: u8 = 0x7f;
 /// Three further bytes are enough for a length of two megabytes.
 const LENGTH_SHIFT_MAX: u32 = 14;
 
-/// Follows the bytes that the client of one HTTP/2 connection sends.
-pub struct AuthorityRepair {
-    /// The head of the current frame, and how many of its bytes have arrived.
-    head: ([u8; FRAME_HEAD_BYTES], usize),
-    /// The number of bytes before the next head.
-    left: usize,
-    scan: Scan,
-}
+/// Follows the headers that the client of one HTTP/2 connection sends.
+pub struct AuthorityRepair(Scan);
 
 /// What the next byte in a block of headers is.
 #[derive(Clone, Copy)]
@@ -46,37 +35,12 @@ enum Scan {
 
 impl AuthorityRepair {
     pub const fn new() -> Self {
-        Self {
-            head: ([0; FRAME_HEAD_BYTES], 0),
-            left: PREFACE_BYTES,
-            scan: Scan::Name(0),
-        }
+        Self(Scan::Name(0))
     }
 
-    /// Repairs the next bytes of the connection.
-    pub fn apply(&mut self, mut bytes: &mut [u8]) {
-        while !bytes.is_empty() {
-            let (head, filled) = &mut self.head;
-            let wanted = if self.left > 0 {
-                self.left
-            } else {
-                FRAME_HEAD_BYTES - *filled
-            };
-            let (part, rest) = bytes.split_at_mut(wanted.min(bytes.len()));
-            if self.left > 0 {
-                self.left -= part.len();
-                if matches!(head[3], HEADERS | CONTINUATION) {
-                    self.scan = part.iter_mut().fold(self.scan, Scan::after);
-                }
-            } else {
-                head[*filled..][..part.len()].copy_from_slice(part);
-                *filled = (*filled + part.len()) % FRAME_HEAD_BYTES;
-                if *filled == 0 {
-                    self.left = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
-                }
-            }
-            bytes = rest;
-        }
+    /// Repairs the next bytes of headers.
+    pub fn apply(&mut self, headers: &mut [u8]) {
+        self.0 = headers.iter_mut().fold(self.0, Scan::after);
     }
 }
 
@@ -120,12 +84,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-
-    const DATA: u8 = 0;
+    use crate::server::frames::tests::DATA;
+    use crate::server::frames::{self, CONTINUATION, Frames, HEADERS, PREFACE_BYTES};
 
     fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
-        let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
-        [&length[1..], &[kind, 0, 0, 0, 0, 1], payload].concat()
+        frames::tests::frame(kind, 0, 1, payload)
     }
 
     /// The header `:authority` with this value, and another one with a comma.
@@ -141,7 +104,10 @@ mod tests {
 
     fn repaired(frames: &[u8], read_bytes: usize) -> Vec<u8> {
         let (mut bytes, mut repair) = ([&[1; PREFACE_BYTES], frames].concat(), AuthorityRepair::new());
-        bytes.chunks_mut(read_bytes).for_each(|read| repair.apply(read));
+        let mut position = Frames::new();
+        for read in bytes.chunks_mut(read_bytes) {
+            position.advance(read, |headers| repair.apply(headers));
+        }
         bytes.split_off(PREFACE_BYTES)
     }
 

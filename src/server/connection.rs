@@ -13,18 +13,17 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::ConnectionState;
 use super::authority::AuthorityRepair;
+use super::frames::{Frames, PREFACE_BYTES};
+use super::queued_calls::Throttle;
 use crate::clock::{BoxFuture, Clock as _, SystemClock};
 use crate::limits;
 use crate::security::Stream;
 
-/// The length of the HTTP/2 connection preface. A request of HTTP/1.1 is longer.
-pub(super) const PREFACE_BYTES: usize = 24;
 /// An idle connection of HTTP/1.1 gets TCP probes at this interval, and is closed after that many without a reply.
 const PROBE_INTERVAL: Duration = Duration::from_millis((limits::HTTP1_SILENT_MS / (PROBES_MAX + 1)) as u64);
 const PROBES_MAX: u32 = 3;
 /// While a connection of HTTP/1.1 is not read, the system is asked at this interval whether it is closed.
 const CLOSE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-const STRANGER_PAUSE: Duration = Duration::from_millis(1);
 
 /// A connection that counts towards the limit of its port.
 ///
@@ -39,13 +38,15 @@ pub struct Connection {
     missing: usize,
     /// The bytes that were read while the other side was not known.
     stranger_bytes: usize,
-    /// Before the next read of a stranger. A yield is not enough: HTTP/2 would poll again within the same task.
+    /// Before the next read of a stranger.
     pause: Option<BoxFuture<'static, ()>>,
     /// Whether it speaks HTTP/1.1, which has no pings, deadlines or cancellations. `None` before the first bytes.
     is_http1: Option<bool>,
     /// Whether a read waits for bytes. It also notices the end of the connection.
     is_read_pending: bool,
     close_check: Option<BoxFuture<'static, ()>>,
+    frames: Frames,
+    throttle: Throttle,
     authority: AuthorityRepair,
     _slot: OwnedSemaphorePermit,
 }
@@ -73,6 +74,8 @@ impl Connection {
             is_http1: None,
             is_read_pending: false,
             close_check: None,
+            frames: Frames::new(),
+            throttle: Throttle::default(),
             authority: AuthorityRepair::new(),
             _slot: slot,
         }
@@ -103,9 +106,37 @@ impl Connection {
         })
     }
 
+    /// Returns the number of bytes that it has read.
+    fn poll_read_at_most(
+        &mut self,
+        bytes_max: usize,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<usize>> {
+        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(buffer.remaining().min(bytes_max)));
+        ready!(ready!(self.poll_stream(context))?.poll_read(context, &mut part))?;
+        let length = part.filled().len();
+        buffer.advance(length);
+        Poll::Ready(Ok(length))
+    }
+
+    /// The maximum length of the next read. `None` unless the port has too many queued calls.
+    fn poll_bytes_max(&mut self, context: &mut Context<'_>) -> Poll<Option<usize>> {
+        let (Some(queued), Some(false)) = (self.state.queued_calls(), self.is_http1) else {
+            return Poll::Ready(None);
+        };
+        let calls_max = ready!(self.throttle.poll_calls_max(queued, context));
+        Poll::Ready(calls_max.map(|calls| self.frames.read_bytes_for(calls)))
+    }
+
     /// Reads a few bytes, and lets the server answer them before the next read. Twelve bytes of HTTP/2 are a call that
     /// takes kilobytes of memory, so one large read could start thousands of calls before the first one is refused.
-    fn poll_read_stranger(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read_stranger(
+        &mut self,
+        bytes_max: usize,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         // A client whose token was removed becomes a stranger again.
         self.deadline
             .get_or_insert_with(|| SystemClock.sleep(Duration::from_millis(limits::CONNECTION_START_MS)));
@@ -117,13 +148,15 @@ impl Connection {
             self.pause = None;
         }
         let step = limits::STRANGER_READ_BYTES_MAX - self.stranger_bytes % limits::STRANGER_READ_BYTES_MAX;
-        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(buffer.remaining().min(step)));
-        ready!(ready!(self.poll_stream(context))?.poll_read(context, &mut part))?;
-        let length = part.filled().len();
-        buffer.advance(length);
+        let length = ready!(self.poll_read_at_most(step.min(bytes_max), context, buffer))?;
         self.stranger_bytes += length;
-        self.pause = (length == step).then(|| SystemClock.sleep(STRANGER_PAUSE));
+        self.pause = (length == step).then(|| SystemClock.sleep(limits::READ_PAUSE));
         Poll::Ready(Ok(()))
+    }
+
+    fn follow_frames(&mut self, bytes: &mut [u8]) {
+        let calls = self.frames.advance(bytes, |headers| self.authority.apply(headers));
+        self.throttle.count_read(calls);
     }
 
     /// Whether these bytes, which were just read, come from a client of HTTP/1.1 that has closed the connection since.
@@ -187,9 +220,11 @@ impl AsyncRead for Connection {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        let read = match self.state.is_known() {
-            true => ready!(self.poll_stream(context))?.poll_read(context, buffer),
-            false => self.poll_read_stranger(context, buffer),
+        let bytes_max = ready!(self.poll_bytes_max(context));
+        let read = match (self.state.is_known(), bytes_max) {
+            (true, None) => ready!(self.poll_stream(context))?.poll_read(context, buffer),
+            (true, Some(bytes_max)) => self.poll_read_at_most(bytes_max, context, buffer).map_ok(drop),
+            (false, _) => self.poll_read_stranger(bytes_max.unwrap_or(usize::MAX), context, buffer),
         };
         self.is_read_pending = read.is_pending();
         if self.is_abandoned(&buffer.filled()[before..]) {
@@ -197,7 +232,7 @@ impl AsyncRead for Connection {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         if self.is_http1 == Some(false) {
-            self.authority.apply(&mut buffer.filled_mut()[before..]);
+            self.follow_frames(&mut buffer.filled_mut()[before..]);
         }
         self.missing = self.missing.saturating_sub(buffer.filled().len() - before);
         read

@@ -4,10 +4,12 @@ mod accept;
 mod authority;
 mod backlog;
 mod connection;
+mod frames;
 mod grpc;
 mod handshake;
 mod open_streams;
 mod port_limits;
+mod queued_calls;
 mod settings;
 mod slots;
 mod state;
@@ -37,6 +39,7 @@ use connection::Connection;
 pub use grpc::{grpc_timeout, is_grpc, is_http1};
 pub use open_streams::{OpenStream, TooManyStreams};
 pub use port_limits::PortUsage;
+use queued_calls::QueuedCalls;
 pub use settings::HttpSettings;
 pub use state::ConnectionState;
 
@@ -77,7 +80,11 @@ pub async fn serve<S>(
         let (service, state) = (service.clone(), connection.state());
         let answer = service_fn(move |mut request: http::Request<Incoming>| {
             request.extensions_mut().insert(state.clone());
-            grpc::call_with_deadline(&SystemClock, service.clone(), request.map(Body::new))
+            let (service, queued) = (service.clone(), state.queued_calls().map(QueuedCalls::add));
+            async move {
+                drop(queued);
+                grpc::call_with_deadline(&SystemClock, service, request.map(Body::new)).await
+            }
         });
         let served = open.watch(server.serve_connection(TokioIo::new(connection), answer).into_owned());
         let task = served.unwrap_or_else(|error| tracing::debug!(error = describe(&*error), "a connection has failed"));

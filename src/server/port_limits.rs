@@ -1,11 +1,13 @@
-//! The limits that all connections of the port for clients share: open streams and backlogs.
+//! The limits that all connections of the port for clients share: queued calls, open streams and backlogs.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::task::{Context, Poll};
 
 use super::backlog::{BacklogOfConnection, BacklogOfPort, BacklogUsage, Kind};
 use super::open_streams::{OpenStream, StreamsOfPort, TooManyStreams};
+use super::queued_calls::QueuedCalls;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -13,6 +15,7 @@ pub(super) struct PortLimits {
     unread: Arc<BacklogOfPort>,
     unfinished: Arc<BacklogOfPort>,
     streams: Arc<StreamsOfPort>,
+    queued_calls: Arc<AtomicUsize>,
 }
 
 /// Counts one connection towards the limits of its port.
@@ -21,6 +24,7 @@ pub(super) struct ConnectionLimits {
     client: SocketAddr,
     pub unread: Arc<BacklogOfConnection>,
     pub unfinished: Arc<BacklogOfConnection>,
+    pub queued_calls: Arc<QueuedCalls>,
 }
 
 /// The current usage of the port's limits, for the metrics.
@@ -39,6 +43,7 @@ impl PortLimits {
             unread: BacklogOfPort::new(Kind::UnreadReplies),
             unfinished: BacklogOfPort::new(Kind::UnfinishedRequests),
             streams: StreamsOfPort::new(streams_max),
+            queued_calls: Arc::default(),
         }
     }
 
@@ -48,6 +53,7 @@ impl PortLimits {
             client,
             unread: self.unread.add_connection(client),
             unfinished: self.unfinished.add_connection(client),
+            queued_calls: QueuedCalls::new(&self.queued_calls),
         }
     }
 }

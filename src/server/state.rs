@@ -12,6 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::backlog::BacklogBytes;
 use super::open_streams::{OpenStream, TooManyStreams};
 use super::port_limits::{ConnectionLimits, PortUsage};
+use super::queued_calls::QueuedCalls;
 use crate::limits;
 use crate::security::{Authenticated, Certificate, Evidence, Identity};
 
@@ -143,6 +144,11 @@ impl ConnectionState {
     /// Counts a gRPC stream towards `--streams-max`. `None` for a peer, whose streams do not count.
     pub fn open_stream(&self) -> Result<Option<OpenStream>, TooManyStreams> {
         self.0.limits.as_ref().map(ConnectionLimits::open_stream).transpose()
+    }
+
+    /// `None` for a peer, whose calls do not count.
+    pub(super) fn queued_calls(&self) -> Option<&Arc<QueuedCalls>> {
+        self.0.limits.as_ref().map(|limits| &limits.queued_calls)
     }
 
     /// The usage of all connections at the port of this one.

@@ -6,9 +6,13 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
+use super::frames::HEADERS;
+use super::frames::tests::frame;
 use super::*;
 use crate::env::{Spawn as _, TokioSpawn};
 use crate::security::Security;
+
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 fn accepted_by(listener: TcpListener, bounds: Bounds) -> mpsc::UnboundedReceiver<Connection> {
     let (sender, connections) = mpsc::unbounded_channel();
@@ -41,7 +45,7 @@ async fn a_connection_to_the_port_for_peers_must_make_a_call() {
         };
         let mut connections = accepted_by(listener, bounds);
         let mut idle = TcpStream::connect(address).await.unwrap();
-        idle.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+        idle.write_all(PREFACE).await.unwrap();
         let mut connection = connections.recv().await.unwrap();
         let mut preface = [0; 24];
         connection.read_exact(&mut preface).await.unwrap();
@@ -80,6 +84,61 @@ async fn other_tasks_run_between_two_new_connections() {
     let mut connections = accepted_by(listener, Bounds::for_clients(8, &Security::default()));
     connections.recv().await.unwrap();
     assert!(connections.is_empty());
+}
+
+/// Serves HTTP/2. Each call reports the number of tasks that exist when it starts.
+fn serve_and_count_tasks(listener: TcpListener) -> mpsc::UnboundedReceiver<usize> {
+    let (sender, tasks) = mpsc::unbounded_channel();
+    let service = tower::service_fn(move |_| {
+        let _ = sender.send(tokio::runtime::Handle::current().metrics().num_alive_tasks());
+        async { Ok(http::Response::default()) }
+    });
+    let settings = HttpSettings {
+        http1_head_bytes_max: None,
+        calls_max: Some(limits::CONNECTION_STREAMS_MAX),
+        stream_window_bytes: limits::CLIENT_STREAM_WINDOW_BYTES,
+        connection_window_bytes: limits::CLIENT_CONNECTION_WINDOW_BYTES,
+        ping_interval: Duration::from_secs(600),
+    };
+    let (bounds, never) = (
+        Bounds::for_clients(100, &Security::default()),
+        Box::pin(std::future::pending()),
+    );
+    TokioSpawn.spawn("serve", Box::pin(serve(settings, listener, bounds, |_| service, never)));
+    tasks
+}
+
+/// Symptom: 900 connections sent 1,000 calls each. The node took 3 GB, and answered nothing for 11 s.
+#[tokio::test]
+async fn a_burst_of_calls_waits_in_the_sockets() {
+    const CONNECTIONS: usize = 20;
+    const CALLS: usize = 500;
+    const SETTINGS: u8 = 4;
+    const END_STREAM_AND_HEADERS: u8 = 5;
+    const GET_ROOT: &[u8] = b"\x82\x86\x84";
+    let listener = bind("127.0.0.1:0").await.unwrap();
+    let connect = |_| TcpStream::connect(listener.local_addr().unwrap());
+    let mut clients = futures_util::future::try_join_all((0..CONNECTIONS).map(connect))
+        .await
+        .unwrap();
+    let mut tasks = serve_and_count_tasks(listener);
+    let mut calls = (1..)
+        .step_by(2)
+        .map(|stream| frame(HEADERS, END_STREAM_AND_HEADERS, stream, GET_ROOT));
+    let start = [PREFACE, &frame(SETTINGS, 0, 0, &[]), &calls.next().unwrap()].concat();
+    for client in &mut clients {
+        client.write_all(&start).await.unwrap();
+        tasks.recv().await.unwrap();
+    }
+    let burst = Vec::from_iter(calls.take(CALLS).flatten());
+    for client in &mut clients {
+        client.write_all(&burst).await.unwrap();
+    }
+    let tasks_max = limits::QUEUED_CALLS_MAX + CALLS + CONNECTIONS * (limits::CONNECTION_CALLS_RESERVED + 2);
+    for _ in 0..CONNECTIONS * CALLS {
+        let tasks = tasks.recv().await.unwrap();
+        assert!(tasks <= tasks_max, "{tasks} tasks");
+    }
 }
 
 /// Symptom: clients of HTTP/1.1 that did not read their replies filled the port for ever.
