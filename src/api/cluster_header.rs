@@ -14,7 +14,7 @@ use super::port::Port;
 use super::rest::{Kind, Problem};
 use super::{grpc, kahuna};
 use crate::error::RequestError;
-use crate::server::is_grpc;
+use crate::server::{ConnectionState, is_grpc};
 
 const NAME: &str = "kapu-cluster";
 
@@ -30,7 +30,8 @@ pub fn refusal<B>(request: &Request<B>, port: &Port) -> Option<Response<Body>> {
     // A proxy may add its own value to that of the client, in a new line or after a comma. All must match.
     let lines = request.headers().get_all(NAME).iter();
     let mut values = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
-    let refusal = values.find_map(|value| check(value.trim_ascii(), port).err())?;
+    let refusal =
+        values.find_map(|value| check(value.trim_ascii(), port, &ConnectionState::of(request.extensions())).err())?;
     let path = request.uri().path();
     Some(match is_grpc(request) {
         true => refusal.into_grpc(path).into_http(),
@@ -38,14 +39,14 @@ pub fn refusal<B>(request: &Request<B>, port: &Port) -> Option<Response<Body>> {
     })
 }
 
-fn check(value: &[u8], port: &Port) -> Result<(), Refusal> {
+fn check(value: &[u8], port: &Port, connection: &ConnectionState) -> Result<(), Refusal> {
     let cluster = String::from_utf8_lossy(value).parse();
     let cluster = cluster.map_err(|error| Refusal::Invalid(format!("the header {NAME}: {error}")))?;
     port.backend.check_joined().map_err(|error| {
         let reason = port.backend.not_ready().unwrap_or_else(|| error.to_string());
         Refusal::NotJoined(error, reason)
     })?;
-    port.backend.check_cluster(cluster).map_err(|error| {
+    port.check_cluster(cluster, connection).map_err(|error| {
         // Behind a proxy, the client knows neither the node nor the header.
         let (address, own) = (&port.client_address, port.backend.cluster().unwrap_or_default());
         let reason = format!(

@@ -212,9 +212,9 @@ impl Entrance {
         self.port.backend.administer(request).await
     }
 
-    /// As [`super::Backend::check_cluster`].
+    /// As [`Port::check_cluster`].
     pub fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {
-        self.port.backend.check_cluster(cluster)
+        self.port.check_cluster(cluster, &self.connection)
     }
 
     /// As [`super::Backend::check_term`].

@@ -24,12 +24,13 @@ use super::readiness::Readiness;
 use super::request::RequestBody;
 use super::{Backend, Entrance, Options, cluster_header, grpc, health, host, response, rest};
 use crate::clock::BoxFuture;
+use crate::error::RequestError;
 use crate::limits;
 use crate::network::ForwardedRequests;
 use crate::security::{Authenticated, Denied, Security};
 use crate::server::{ConnectionState, OpenStream, is_grpc, is_http1};
 use crate::trace::{self, Trace, Traced};
-use crate::types::NodeId;
+use crate::types::{ClusterId, NodeId};
 use crate::warning::RareWarning;
 
 /// Decides which limits apply to a call. Tests compare the paths with the descriptors.
@@ -80,6 +81,7 @@ pub struct Port {
     /// Starts with the first health watch.
     readiness: OnceLock<Readiness>,
     refusals: RareWarning,
+    other_clusters: RareWarning,
 }
 
 impl Port {
@@ -107,6 +109,7 @@ impl Port {
             list_permits: Arc::new(Semaphore::new(limits::LIST_REQUESTS_MAX)),
             readiness: OnceLock::new(),
             refusals: RareWarning::default(),
+            other_clusters: RareWarning::default(),
         }
     }
 
@@ -146,6 +149,21 @@ impl Port {
     pub fn readiness(&self) -> &Readiness {
         self.readiness
             .get_or_init(|| Readiness::start(Arc::clone(&self.backend), &self.options, self.stopped()))
+    }
+
+    /// As [`Backend::check_cluster`]. Also logs a refusal, because a client or a load balancer may hide it with retries.
+    pub fn check_cluster(&self, cluster: ClusterId, connection: &ConnectionState) -> Result<(), RequestError> {
+        let result = self.backend.check_cluster(cluster);
+        if let (Err(RequestError::OtherCluster(own)), Some(client)) = (&result, connection.client_address()) {
+            self.other_clusters.warn(
+                &*self.options.clock,
+                format_args!(
+                    "refusing a call for another cluster: {client} expects {cluster}, but this node belongs to {own}. \
+                     Check the addresses and the cluster id in that client or load balancer"
+                ),
+            );
+        }
+        result
     }
 
     /// Serves `routes` to known senders only.

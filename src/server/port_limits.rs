@@ -21,7 +21,7 @@ pub(super) struct PortLimits {
 /// Counts one connection towards the limits of its port.
 pub(super) struct ConnectionLimits {
     port: PortLimits,
-    client: SocketAddr,
+    pub client: SocketAddr,
     pub unread: Arc<BacklogOfConnection>,
     pub unfinished: Arc<BacklogOfConnection>,
     pub queued_calls: Arc<QueuedCalls>,

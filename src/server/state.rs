@@ -1,6 +1,7 @@
 //! What all calls of one connection share, and whether its other side is known.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
@@ -55,6 +56,11 @@ impl ConnectionState {
     /// The state of the connection on which a request has arrived.
     pub fn of(extensions: &http::Extensions) -> Self {
         extensions.get().cloned().unwrap_or_default()
+    }
+
+    /// The address from which the client has connected. `None` for a peer.
+    pub fn client_address(&self) -> Option<SocketAddr> {
+        self.0.limits.as_ref().map(|limits| limits.client)
     }
 
     pub(super) fn set_tls(&self, certificate: Option<Certificate>) {

@@ -33,6 +33,7 @@ def test_only_the_cluster_that_a_call_names_grants_the_lock(follower, name):
         refused = lock("0123456789abcdef")
         assert refused.code() == grpc.StatusCode.UNAVAILABLE
         assert f"is 0123456789abcdef, but the node at {follower.address} belongs" in refused.details()
+        follower.logs("refusing a call for another cluster: 127.0.0.1:")
         assert follower.holder(name) is None
         granted = lock(follower.status()["cluster_id"]).result()
         assert granted.header.revision == follower.holder(name)["fencing_token"]
