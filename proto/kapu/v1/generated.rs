@@ -761,8 +761,8 @@ pub mod lock_service_client {
     /// In a pipeline, an invalid request gets a Failure, and the stream continues. A message above 16 KiB, or bytes that
     /// cannot be decoded, end the stream.
     ///
-    /// The metadata kapu-cluster of a unary call contains the id of the cluster that it is for, as printed by `kapu status`.
-    /// The deadline is that of gRPC. They correspond to cluster_id and timeout_ms in a pipeline.
+    /// The metadata kapu-cluster of any call contains the id of the cluster that it is for, as printed by `kapu status`.
+    /// A unary call uses the deadline of gRPC. In a pipeline, each request has its own cluster_id and timeout_ms.
     ///
     /// Any node answers a unary call: it forwards the request to the leader, and names that in the metadata
     /// kapu-leader-address of the reply.
@@ -1229,8 +1229,8 @@ pub mod lock_service_server {
     /// In a pipeline, an invalid request gets a Failure, and the stream continues. A message above 16 KiB, or bytes that
     /// cannot be decoded, end the stream.
     ///
-    /// The metadata kapu-cluster of a unary call contains the id of the cluster that it is for, as printed by `kapu status`.
-    /// The deadline is that of gRPC. They correspond to cluster_id and timeout_ms in a pipeline.
+    /// The metadata kapu-cluster of any call contains the id of the cluster that it is for, as printed by `kapu status`.
+    /// A unary call uses the deadline of gRPC. In a pipeline, each request has its own cluster_id and timeout_ms.
     ///
     /// Any node answers a unary call: it forwards the request to the leader, and names that in the metadata
     /// kapu-leader-address of the reply.
