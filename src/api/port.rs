@@ -151,7 +151,7 @@ impl Port {
             .get_or_init(|| Readiness::start(Arc::clone(&self.backend), &self.options, self.stopped()))
     }
 
-    /// As [`Backend::check_cluster`]. Also logs a refusal, because a client or a load balancer may hide it with retries.
+    /// As [`Backend::check_cluster`]. Also logs a refusal, because retries at other nodes may hide it.
     pub fn check_cluster(&self, cluster: ClusterId, connection: &ConnectionState) -> Result<(), RequestError> {
         let result = self.backend.check_cluster(cluster);
         if let (Err(RequestError::OtherCluster(own)), Some(client)) = (&result, connection.client_address()) {

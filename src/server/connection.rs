@@ -46,7 +46,8 @@ pub struct Connection {
     is_read_pending: bool,
     close_check: Option<BoxFuture<'static, ()>>,
     frames: Frames,
-    throttle: Throttle,
+    /// `None` for a peer.
+    throttle: Option<Throttle>,
     authority: AuthorityRepair,
     _slot: OwnedSemaphorePermit,
 }
@@ -64,6 +65,7 @@ impl Connection {
         deadline: BoxFuture<'static, ()>,
         slot: OwnedSemaphorePermit,
     ) -> Self {
+        let throttle = state.queued_calls().cloned().map(Throttle::new);
         Self {
             phase: Phase::Opening(opening),
             state,
@@ -75,7 +77,7 @@ impl Connection {
             is_read_pending: false,
             close_check: None,
             frames: Frames::new(),
-            throttle: Throttle::default(),
+            throttle,
             authority: AuthorityRepair::new(),
             _slot: slot,
         }
@@ -87,6 +89,10 @@ impl Connection {
 
     /// Checks the backlogs and the deadline, and continues the handshake.
     fn poll_stream(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Stream>>> {
+        // `h2` may stop reading while it cannot write. A pause without end would slow down all other connections.
+        if let Some(throttle) = &mut self.throttle {
+            let _ = throttle.poll_pause(context);
+        }
         if self.state.poll_must_close(context).is_ready() {
             self.phase = Phase::Failed;
         }
@@ -122,10 +128,10 @@ impl Connection {
 
     /// The maximum length of the next read. `None` unless the port has too many queued calls.
     fn poll_bytes_max(&mut self, context: &mut Context<'_>) -> Poll<Option<usize>> {
-        let (Some(queued), Some(false)) = (self.state.queued_calls(), self.is_http1) else {
+        let (Some(throttle), Some(false)) = (&mut self.throttle, self.is_http1) else {
             return Poll::Ready(None);
         };
-        let calls_max = ready!(self.throttle.poll_calls_max(queued, context));
+        let calls_max = ready!(throttle.poll_calls_max(context));
         Poll::Ready(calls_max.map(|calls| self.frames.read_bytes_for(calls)))
     }
 
@@ -156,7 +162,9 @@ impl Connection {
 
     fn follow_frames(&mut self, bytes: &mut [u8]) {
         let calls = self.frames.advance(bytes, |headers| self.authority.apply(headers));
-        self.throttle.count_read(calls);
+        if let Some(throttle) = &mut self.throttle {
+            throttle.count_read(calls);
+        }
     }
 
     /// Whether these bytes, which were just read, come from a client of HTTP/1.1 that has closed the connection since.

@@ -39,7 +39,7 @@ use connection::Connection;
 pub use grpc::{grpc_timeout, is_grpc, is_http1};
 pub use open_streams::{OpenStream, TooManyStreams};
 pub use port_limits::PortUsage;
-use queued_calls::QueuedCalls;
+use queued_calls::QueueOfConnection;
 pub use settings::HttpSettings;
 pub use state::ConnectionState;
 
@@ -80,7 +80,7 @@ pub async fn serve<S>(
         let (service, state) = (service.clone(), connection.state());
         let answer = service_fn(move |mut request: http::Request<Incoming>| {
             request.extensions_mut().insert(state.clone());
-            let (service, queued) = (service.clone(), state.queued_calls().map(QueuedCalls::add));
+            let (service, queued) = (service.clone(), state.queued_calls().map(QueueOfConnection::add_call));
             async move {
                 drop(queued);
                 grpc::call_with_deadline(&SystemClock, service, request.map(Body::new)).await

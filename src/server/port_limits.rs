@@ -2,12 +2,11 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::task::{Context, Poll};
 
 use super::backlog::{BacklogOfConnection, BacklogOfPort, BacklogUsage, Kind};
 use super::open_streams::{OpenStream, StreamsOfPort, TooManyStreams};
-use super::queued_calls::QueuedCalls;
+use super::queued_calls::{QueueOfConnection, QueueOfPort};
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -15,7 +14,7 @@ pub(super) struct PortLimits {
     unread: Arc<BacklogOfPort>,
     unfinished: Arc<BacklogOfPort>,
     streams: Arc<StreamsOfPort>,
-    queued_calls: Arc<AtomicUsize>,
+    queued_calls: Arc<QueueOfPort>,
 }
 
 /// Counts one connection towards the limits of its port.
@@ -24,7 +23,7 @@ pub(super) struct ConnectionLimits {
     pub client: SocketAddr,
     pub unread: Arc<BacklogOfConnection>,
     pub unfinished: Arc<BacklogOfConnection>,
-    pub queued_calls: Arc<QueuedCalls>,
+    pub queued_calls: Arc<QueueOfConnection>,
 }
 
 /// The current usage of the port's limits, for the metrics.
@@ -53,7 +52,7 @@ impl PortLimits {
             client,
             unread: self.unread.add_connection(client),
             unfinished: self.unfinished.add_connection(client),
-            queued_calls: QueuedCalls::new(&self.queued_calls),
+            queued_calls: self.queued_calls.add_connection(),
         }
     }
 }

@@ -3,75 +3,125 @@
 //! With HTTP/2, hyper spawns a task for each call that it reads. All other limits apply only when this task runs. Until
 //! then, it takes kilobytes of memory, and delays the tasks of Raft that are queued behind it.
 //!
-//! Below [`QUEUED_CALLS_MAX`], a connection reads all that has arrived. At the limit, it reads only
-//! [`CONNECTION_CALLS_RESERVED`] calls, and waits until their tasks have run. The rest stays in its socket. So no call is
-//! refused, and a client with few calls does not wait for all calls of the others.
+//! Usually a connection reads all that has arrived. At [`QUEUED_CALLS_MAX`], it reads only
+//! [`CONNECTION_CALLS_RESERVED`] calls, and pauses until their tasks have run. The rest stays in its socket. So a
+//! client with few calls does not wait for all calls of the others.
+//!
+//! While any connection pauses, each one reads only an equal share of [`SHARED_CALLS`]. Otherwise the first connection
+//! that finds room would take all of it, again and again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use crate::clock::{BoxFuture, Clock as _, SystemClock};
-use crate::limits::{CONNECTION_CALLS_RESERVED, QUEUED_CALLS_MAX, READ_PAUSE};
+use crate::limits::{CONNECTION_CALLS_RESERVED, QUEUED_CALLS_MAX, READ_PAUSE, SHARED_CALLS};
 
-/// The queued calls of one connection, and those of its port.
-pub struct QueuedCalls {
-    of_port: Arc<AtomicUsize>,
-    of_connection: AtomicUsize,
+#[derive(Default)]
+pub struct QueueOfPort {
+    calls: AtomicUsize,
+    paused_connections: AtomicUsize,
+}
+
+/// The part of one connection.
+pub struct QueueOfConnection {
+    port: Arc<QueueOfPort>,
+    calls: AtomicUsize,
 }
 
 /// Counts one call, until this is dropped.
-pub struct QueuedCall(Arc<QueuedCalls>);
+pub struct QueuedCall(Arc<QueueOfConnection>);
 
 /// Decides how many calls a connection may read.
-#[derive(Default)]
 pub struct Throttle {
-    /// How many of the reserved calls are used. `h2` reads calls before hyper queues them, so they count from the read.
+    queue: Arc<QueueOfConnection>,
+    /// The used part of the share. `h2` reads calls before hyper queues them, so they count from the read.
     used: usize,
     pause: Option<BoxFuture<'static, ()>>,
 }
 
-impl QueuedCalls {
-    pub fn new(of_port: &Arc<AtomicUsize>) -> Arc<Self> {
-        Arc::new(Self {
-            of_port: Arc::clone(of_port),
-            of_connection: AtomicUsize::default(),
+impl QueueOfPort {
+    pub fn add_connection(self: &Arc<Self>) -> Arc<QueueOfConnection> {
+        Arc::new(QueueOfConnection {
+            port: Arc::clone(self),
+            calls: AtomicUsize::default(),
         })
     }
 
-    pub fn add(self: &Arc<Self>) -> QueuedCall {
-        self.of_port.fetch_add(1, Relaxed);
-        self.of_connection.fetch_add(1, Relaxed);
+    /// How many calls a connection may read between two pauses. `None` if there is no limit.
+    fn share(&self) -> Option<usize> {
+        match (self.calls.load(Relaxed), self.paused_connections.load(Relaxed)) {
+            (QUEUED_CALLS_MAX.., _) => Some(CONNECTION_CALLS_RESERVED),
+            (_, 0) => None,
+            (_, others) => Some(CONNECTION_CALLS_RESERVED.max(SHARED_CALLS / (others + 1))),
+        }
+    }
+}
+
+impl QueueOfConnection {
+    pub fn add_call(self: &Arc<Self>) -> QueuedCall {
+        self.port.calls.fetch_add(1, Relaxed);
+        self.calls.fetch_add(1, Relaxed);
         QueuedCall(Arc::clone(self))
     }
 }
 
 impl Drop for QueuedCall {
     fn drop(&mut self) {
-        self.0.of_port.fetch_sub(1, Relaxed);
-        self.0.of_connection.fetch_sub(1, Relaxed);
+        self.0.port.calls.fetch_sub(1, Relaxed);
+        self.0.calls.fetch_sub(1, Relaxed);
     }
 }
 
 impl Throttle {
+    pub const fn new(queue: Arc<QueueOfConnection>) -> Self {
+        Self {
+            queue,
+            used: 0,
+            pause: None,
+        }
+    }
+
     /// The maximum number of calls in the next read, which is at least 1. `None` if there is no limit.
-    pub fn poll_calls_max(&mut self, queued: &QueuedCalls, context: &mut Context<'_>) -> Poll<Option<usize>> {
-        if queued.of_port.load(Relaxed) < QUEUED_CALLS_MAX {
-            self.pause = None;
-            self.used = 0;
-            return Poll::Ready(None);
+    pub fn poll_calls_max(&mut self, context: &mut Context<'_>) -> Poll<Option<usize>> {
+        loop {
+            ready!(self.poll_pause(context));
+            let Some(share) = self.queue.port.share() else {
+                self.used = 0;
+                return Poll::Ready(None);
+            };
+            if self.used < share {
+                return Poll::Ready(Some(share - self.used));
+            }
+            self.pause = Some(SystemClock.sleep(READ_PAUSE));
+            self.queue.port.paused_connections.fetch_add(1, Relaxed);
         }
-        while self.used >= CONNECTION_CALLS_RESERVED {
-            let pause = self.pause.get_or_insert_with(|| SystemClock.sleep(READ_PAUSE));
-            ready!(pause.as_mut().poll(context));
-            self.pause = None;
-            self.used = queued.of_connection.load(Relaxed);
-        }
-        Poll::Ready(Some(CONNECTION_CALLS_RESERVED - self.used))
     }
 
     pub const fn count_read(&mut self, calls: usize) {
-        self.used = self.used.saturating_add(calls);
+        self.used += calls;
+    }
+
+    /// Ends the pause when its time is over.
+    pub fn poll_pause(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.as_mut().poll(context));
+            self.end_pause();
+        }
+        Poll::Ready(())
+    }
+
+    fn end_pause(&mut self) {
+        if self.pause.take().is_some() {
+            self.queue.port.paused_connections.fetch_sub(1, Relaxed);
+            self.used = self.queue.calls.load(Relaxed);
+        }
+    }
+}
+
+impl Drop for Throttle {
+    fn drop(&mut self) {
+        self.end_pause();
     }
 }
 
@@ -81,28 +131,47 @@ mod tests {
 
     use super::*;
 
-    async fn calls_max(throttle: &mut Throttle, queued: &QueuedCalls) -> Poll<Option<usize>> {
+    async fn calls_max(throttle: &mut Throttle) -> Poll<Option<usize>> {
         tokio::select! {
             biased;
-            calls = poll_fn(|context| throttle.poll_calls_max(queued, context)) => Poll::Ready(calls),
+            calls = poll_fn(|context| throttle.poll_calls_max(context)) => Poll::Ready(calls),
             () = SystemClock.sleep(10 * READ_PAUSE) => Poll::Pending,
         }
     }
 
+    fn two_connections() -> [Throttle; 2] {
+        let port = Arc::<QueueOfPort>::default();
+        [(); 2].map(|()| Throttle::new(port.add_connection()))
+    }
+
+    fn read(throttle: &mut Throttle, calls: usize) -> Vec<QueuedCall> {
+        throttle.count_read(calls);
+        (0..calls).map(|_| throttle.queue.add_call()).collect()
+    }
+
     #[tokio::test(start_paused = true)]
     async fn at_the_limit_a_connection_waits_only_for_its_own_calls() {
-        let (port, mut throttle) = (Arc::default(), Throttle::default());
-        let [own, other] = [&port; 2].map(QueuedCalls::new);
-        let other_calls = [(); QUEUED_CALLS_MAX].map(|()| other.add());
+        let [mut own, mut other] = two_connections();
+        let other_calls = read(&mut other, QUEUED_CALLS_MAX);
         let reserved = Poll::Ready(Some(CONNECTION_CALLS_RESERVED));
-        assert_eq!(calls_max(&mut throttle, &own).await, reserved);
-
-        throttle.count_read(CONNECTION_CALLS_RESERVED);
-        let own_calls = [(); CONNECTION_CALLS_RESERVED].map(|()| own.add());
-        assert_eq!(calls_max(&mut throttle, &own).await, Poll::Pending);
+        assert_eq!(calls_max(&mut own).await, reserved);
+        let own_calls = read(&mut own, CONNECTION_CALLS_RESERVED);
+        assert_eq!(calls_max(&mut own).await, Poll::Pending);
         drop(own_calls);
-        assert_eq!(calls_max(&mut throttle, &own).await, reserved);
+        assert_eq!(calls_max(&mut own).await, reserved);
         drop(other_calls);
-        assert_eq!(calls_max(&mut throttle, &own).await, Poll::Ready(None));
+        assert_eq!(calls_max(&mut own).await, Poll::Ready(None));
+    }
+
+    /// Symptom: of 16 equal clients, one got 4,095 replies a second, and another one 280.
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_leaves_room_for_a_paused_one_until_that_closes() {
+        let [mut own, mut other] = two_connections();
+        let other_calls = read(&mut other, QUEUED_CALLS_MAX);
+        assert_eq!(calls_max(&mut other).await, Poll::Pending);
+        drop(other_calls);
+        assert_eq!(calls_max(&mut own).await, Poll::Ready(Some(SHARED_CALLS / 2)));
+        drop(other);
+        assert_eq!(calls_max(&mut own).await, Poll::Ready(None));
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::backlog::BacklogBytes;
 use super::open_streams::{OpenStream, TooManyStreams};
 use super::port_limits::{ConnectionLimits, PortUsage};
-use super::queued_calls::QueuedCalls;
+use super::queued_calls::QueueOfConnection;
 use crate::limits;
 use crate::security::{Authenticated, Certificate, Evidence, Identity};
 
@@ -153,7 +153,7 @@ impl ConnectionState {
     }
 
     /// `None` for a peer, whose calls do not count.
-    pub(super) fn queued_calls(&self) -> Option<&Arc<QueuedCalls>> {
+    pub(super) fn queued_calls(&self) -> Option<&Arc<QueueOfConnection>> {
         self.0.limits.as_ref().map(|limits| &limits.queued_calls)
     }
 
