@@ -48,6 +48,8 @@ pub struct Connection {
     frames: Frames,
     /// `None` for a peer.
     throttle: Option<Throttle>,
+    /// The rest of a read that had more calls than the throttle allows.
+    held_back: Vec<u8>,
     authority: AuthorityRepair,
     _slot: OwnedSemaphorePermit,
 }
@@ -78,6 +80,7 @@ impl Connection {
             close_check: None,
             frames: Frames::new(),
             throttle,
+            held_back: Vec::new(),
             authority: AuthorityRepair::new(),
             _slot: slot,
         }
@@ -112,37 +115,9 @@ impl Connection {
         })
     }
 
-    /// Returns the number of bytes that it has read.
-    fn poll_read_at_most(
-        &mut self,
-        bytes_max: usize,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<usize>> {
-        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(buffer.remaining().min(bytes_max)));
-        ready!(ready!(self.poll_stream(context))?.poll_read(context, &mut part))?;
-        let length = part.filled().len();
-        buffer.advance(length);
-        Poll::Ready(Ok(length))
-    }
-
-    /// The maximum length of the next read. `None` unless the port has too many queued calls.
-    fn poll_bytes_max(&mut self, context: &mut Context<'_>) -> Poll<Option<usize>> {
-        let (Some(throttle), Some(false)) = (&mut self.throttle, self.is_http1) else {
-            return Poll::Ready(None);
-        };
-        let calls_max = ready!(throttle.poll_calls_max(context));
-        Poll::Ready(calls_max.map(|calls| self.frames.read_bytes_for(calls)))
-    }
-
     /// Reads a few bytes, and lets the server answer them before the next read. Twelve bytes of HTTP/2 are a call that
     /// takes kilobytes of memory, so one large read could start thousands of calls before the first one is refused.
-    fn poll_read_stranger(
-        &mut self,
-        bytes_max: usize,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+    fn poll_read_stranger(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         // A client whose token was removed becomes a stranger again.
         self.deadline
             .get_or_insert_with(|| SystemClock.sleep(Duration::from_millis(limits::CONNECTION_START_MS)));
@@ -154,17 +129,41 @@ impl Connection {
             self.pause = None;
         }
         let step = limits::STRANGER_READ_BYTES_MAX - self.stranger_bytes % limits::STRANGER_READ_BYTES_MAX;
-        let length = ready!(self.poll_read_at_most(step.min(bytes_max), context, buffer))?;
+        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(buffer.remaining().min(step)));
+        ready!(ready!(self.poll_stream(context))?.poll_read(context, &mut part))?;
+        let length = part.filled().len();
+        buffer.advance(length);
         self.stranger_bytes += length;
         self.pause = (length == step).then(|| SystemClock.sleep(limits::READ_PAUSE));
         Poll::Ready(Ok(()))
     }
 
-    fn follow_frames(&mut self, bytes: &mut [u8]) {
-        let calls = self.frames.advance(bytes, |headers| self.authority.apply(headers));
+    /// Repairs the headers that `buffer` has after `start`, and takes back the calls above `calls_max`.
+    fn pass_frames(&mut self, buffer: &mut ReadBuf<'_>, start: usize, calls_max: usize) {
+        let repair = |headers: &mut [u8]| self.authority.apply(headers);
+        let (calls, rest) = self
+            .frames
+            .advance(&mut buffer.filled_mut()[start..], calls_max, repair);
         if let Some(throttle) = &mut self.throttle {
             throttle.count_read(calls);
         }
+        self.held_back.splice(..0, rest.iter().copied());
+        let taken = rest.len();
+        buffer.set_filled(buffer.filled().len() - taken);
+    }
+
+    /// The maximum number of calls in the next read.
+    fn poll_calls_max(&mut self, context: &mut Context<'_>) -> Poll<usize> {
+        let throttle = self.throttle.as_mut();
+        throttle.map_or(Poll::Ready(usize::MAX), |throttle| throttle.poll_calls_max(context))
+    }
+
+    fn poll_read_held_back(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_stream(context))?;
+        let (part, rest) = self.held_back.split_at(buffer.remaining().min(self.held_back.len()));
+        buffer.put_slice(part);
+        self.held_back = rest.to_vec();
+        Poll::Ready(Ok(()))
     }
 
     /// Whether these bytes, which were just read, come from a client of HTTP/1.1 that has closed the connection since.
@@ -228,11 +227,13 @@ impl AsyncRead for Connection {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        let bytes_max = ready!(self.poll_bytes_max(context));
-        let read = match (self.state.is_known(), bytes_max) {
-            (true, None) => ready!(self.poll_stream(context))?.poll_read(context, buffer),
-            (true, Some(bytes_max)) => self.poll_read_at_most(bytes_max, context, buffer).map_ok(drop),
-            (false, _) => self.poll_read_stranger(bytes_max.unwrap_or(usize::MAX), context, buffer),
+        let calls_max = ready!(self.poll_calls_max(context));
+        let read = if !self.held_back.is_empty() {
+            self.poll_read_held_back(context, buffer)
+        } else if self.state.is_known() {
+            ready!(self.poll_stream(context))?.poll_read(context, buffer)
+        } else {
+            self.poll_read_stranger(context, buffer)
         };
         self.is_read_pending = read.is_pending();
         if self.is_abandoned(&buffer.filled()[before..]) {
@@ -240,7 +241,7 @@ impl AsyncRead for Connection {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         if self.is_http1 == Some(false) {
-            self.follow_frames(&mut buffer.filled_mut()[before..]);
+            self.pass_frames(buffer, before, calls_max);
         }
         self.missing = self.missing.saturating_sub(buffer.filled().len() - before);
         read

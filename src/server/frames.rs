@@ -22,16 +22,16 @@ impl Frames {
         }
     }
 
-    /// A length for the next read, in which at most `count` new frames can begin.
-    pub const fn read_bytes_for(&self, count: usize) -> usize {
-        self.left + count * HEAD_BYTES
-    }
-
-    /// Moves over the next bytes of the connection, and passes those of headers to `on_headers`.
-    /// Returns the number of new `HEADERS` frames. Each call begins with one.
-    pub fn advance(&mut self, mut bytes: &mut [u8], mut on_headers: impl FnMut(&mut [u8])) -> usize {
-        let mut count = 0;
-        while !bytes.is_empty() {
+    /// Moves over the next bytes of the connection, and passes those of headers to `on_headers`. Each `HEADERS` frame
+    /// counts as a call. Stops when `calls_max` calls have begun, and returns their number and the remaining bytes.
+    pub fn advance<'a>(
+        &mut self,
+        mut bytes: &'a mut [u8],
+        calls_max: usize,
+        mut on_headers: impl FnMut(&mut [u8]),
+    ) -> (usize, &'a [u8]) {
+        let mut calls = 0;
+        while !bytes.is_empty() && calls < calls_max {
             let (head, filled) = &mut self.head;
             let wanted = if self.left > 0 { self.left } else { HEAD_BYTES - *filled };
             let (part, rest) = bytes.split_at_mut(wanted.min(bytes.len()));
@@ -45,12 +45,12 @@ impl Frames {
                 *filled = (*filled + part.len()) % HEAD_BYTES;
                 if *filled == 0 {
                     self.left = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
-                    count += usize::from(head[3] == HEADERS);
+                    calls += usize::from(head[3] == HEADERS);
                 }
             }
             bytes = rest;
         }
-        count
+        (calls, bytes)
     }
 }
 
@@ -72,14 +72,17 @@ pub mod tests {
         fn a_read_contains_no_more_calls_than_allowed(
             sent in prop::collection::vec((DATA..=HEADERS, prop_oneof![Just(0), 0..40_usize]), 0..40),
             allowed in 1..5_usize,
+            read_bytes in 1..200_usize,
         ) {
             let mut bytes = vec![HEADERS; PREFACE_BYTES];
             bytes.extend(sent.iter().flat_map(|(kind, length)| frame(*kind, 0, 1, &vec![HEADERS; *length])));
             let (mut frames, mut total) = (Frames::new(), 0);
             while !bytes.is_empty() {
-                let mut read = Vec::from_iter(bytes.drain(..frames.read_bytes_for(allowed).min(bytes.len())));
-                let calls = frames.advance(&mut read, |_| {});
-                prop_assert!(calls <= allowed);
+                let mut read = bytes[..read_bytes.min(bytes.len())].to_vec();
+                let (calls, rest) = frames.advance(&mut read, allowed, |_| {});
+                prop_assert!(calls == allowed || (calls < allowed && rest.is_empty()));
+                let left = rest.len();
+                bytes.drain(..read.len() - left);
                 total += calls;
             }
             prop_assert_eq!(total, sent.iter().filter(|(kind, _)| *kind == HEADERS).count());

@@ -82,16 +82,16 @@ impl Throttle {
         }
     }
 
-    /// The maximum number of calls in the next read, which is at least 1. `None` if there is no limit.
-    pub fn poll_calls_max(&mut self, context: &mut Context<'_>) -> Poll<Option<usize>> {
+    /// The maximum number of calls in the next read, which is at least 1.
+    pub fn poll_calls_max(&mut self, context: &mut Context<'_>) -> Poll<usize> {
         loop {
             ready!(self.poll_pause(context));
             let Some(share) = self.queue.port.share() else {
                 self.used = 0;
-                return Poll::Ready(None);
+                return Poll::Ready(usize::MAX);
             };
             if self.used < share {
-                return Poll::Ready(Some(share - self.used));
+                return Poll::Ready(share - self.used);
             }
             self.pause = Some(SystemClock.sleep(READ_PAUSE));
             self.queue.port.paused_connections.fetch_add(1, Relaxed);
@@ -131,7 +131,7 @@ mod tests {
 
     use super::*;
 
-    async fn calls_max(throttle: &mut Throttle) -> Poll<Option<usize>> {
+    async fn calls_max(throttle: &mut Throttle) -> Poll<usize> {
         tokio::select! {
             biased;
             calls = poll_fn(|context| throttle.poll_calls_max(context)) => Poll::Ready(calls),
@@ -153,14 +153,14 @@ mod tests {
     async fn at_the_limit_a_connection_waits_only_for_its_own_calls() {
         let [mut own, mut other] = two_connections();
         let other_calls = read(&mut other, QUEUED_CALLS_MAX);
-        let reserved = Poll::Ready(Some(CONNECTION_CALLS_RESERVED));
+        let reserved = Poll::Ready(CONNECTION_CALLS_RESERVED);
         assert_eq!(calls_max(&mut own).await, reserved);
         let own_calls = read(&mut own, CONNECTION_CALLS_RESERVED);
         assert_eq!(calls_max(&mut own).await, Poll::Pending);
         drop(own_calls);
         assert_eq!(calls_max(&mut own).await, reserved);
         drop(other_calls);
-        assert_eq!(calls_max(&mut own).await, Poll::Ready(None));
+        assert_eq!(calls_max(&mut own).await, Poll::Ready(usize::MAX));
     }
 
     /// Symptom: of 16 equal clients, one got 4,095 replies a second, and another one 280.
@@ -170,8 +170,8 @@ mod tests {
         let other_calls = read(&mut other, QUEUED_CALLS_MAX);
         assert_eq!(calls_max(&mut other).await, Poll::Pending);
         drop(other_calls);
-        assert_eq!(calls_max(&mut own).await, Poll::Ready(Some(SHARED_CALLS / 2)));
+        assert_eq!(calls_max(&mut own).await, Poll::Ready(SHARED_CALLS / 2));
         drop(other);
-        assert_eq!(calls_max(&mut own).await, Poll::Ready(None));
+        assert_eq!(calls_max(&mut own).await, Poll::Ready(usize::MAX));
     }
 }
