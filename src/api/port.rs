@@ -81,7 +81,7 @@ pub struct Port {
     /// Starts with the first health watch.
     readiness: OnceLock<Readiness>,
     refusals: RareWarning,
-    other_clusters: RareWarning,
+    other_cluster_warning: RareWarning,
 }
 
 impl Port {
@@ -109,7 +109,7 @@ impl Port {
             list_permits: Arc::new(Semaphore::new(limits::LIST_REQUESTS_MAX)),
             readiness: OnceLock::new(),
             refusals: RareWarning::default(),
-            other_clusters: RareWarning::default(),
+            other_cluster_warning: RareWarning::default(),
         }
     }
 
@@ -154,8 +154,8 @@ impl Port {
     /// As [`Backend::check_cluster`]. Also logs a refusal, because retries at other nodes may hide it.
     pub fn check_cluster(&self, cluster: ClusterId, connection: &ConnectionState) -> Result<(), RequestError> {
         let result = self.backend.check_cluster(cluster);
-        if let (Err(RequestError::OtherCluster(own)), Some(client)) = (&result, connection.client_address()) {
-            self.other_clusters.warn(
+        if let (Err(RequestError::OtherCluster(own)), Some(client)) = (&result, connection.remote_address()) {
+            self.other_cluster_warning.warn(
                 &*self.options.clock,
                 format_args!(
                     "refusing a call for another cluster: {client} expects {cluster}, but this node belongs to {own}. \

@@ -11,14 +11,16 @@ pub const CONNECTION_STREAMS_MAX: u32 = 4 * 1024;
 pub const STREAMS_MAX_DEFAULT: usize = 64 * 1024;
 /// Each connection may have this many gRPC streams, even if the node then exceeds `--streams-max`.
 pub const CONNECTION_STREAMS_RESERVED: usize = 8;
-/// When the tasks of this many calls of clients have not run yet, connections of HTTP/2 read only their reserved calls.
-/// Before that, each thread may read [`CONNECTION_STREAMS_MAX`] more.
+/// The limit for queued calls: calls of clients whose task has not run yet. Above it, connections pause. It is checked
+/// before a read, so each thread can exceed it by [`CONNECTION_STREAMS_MAX`].
 pub const QUEUED_CALLS_MAX: usize = 4 * 1024;
-/// After the limit was reached, busy connections share this number of queued calls. A task of Raft waits for them all.
-pub const SHARED_CALLS: usize = QUEUED_CALLS_MAX / 4;
+/// While any connection pauses, the connections divide this number of calls equally. It is small, because a task of
+/// Raft may be queued behind all these calls.
+pub const QUEUED_CALLS_SHARED: usize = QUEUED_CALLS_MAX / 4;
 /// The number of calls that each connection may still queue at [`QUEUED_CALLS_MAX`].
-pub const CONNECTION_CALLS_RESERVED: usize = 2;
-/// The pause in which a connection lets its calls run. A yield is not enough: HTTP/2 would read again in the same task.
+pub const QUEUED_CALLS_RESERVED: usize = 2;
+/// How long a throttled connection or a stranger stops reading, so that the tasks of its calls can run. After a mere
+/// yield, `h2` would read again in the same task.
 pub const READ_PAUSE: Duration = Duration::from_millis(1);
 /// The maximum number of etcd's calls that wait on one connection: `Lock`, `Campaign` and `Observe`. Above it they are
 /// refused, so that the calls which renew and free the locks still get a stream.

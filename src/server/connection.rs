@@ -12,9 +12,8 @@ use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::ConnectionState;
-use super::authority::AuthorityRepair;
-use super::frames::{Frames, PREFACE_BYTES};
-use super::queued_calls::Throttle;
+use super::call_reader::CallReader;
+use super::frames::PREFACE_BYTES;
 use crate::clock::{BoxFuture, Clock as _, SystemClock};
 use crate::limits;
 use crate::security::Stream;
@@ -45,12 +44,7 @@ pub struct Connection {
     /// Whether a read waits for bytes. It also notices the end of the connection.
     is_read_pending: bool,
     close_check: Option<BoxFuture<'static, ()>>,
-    frames: Frames,
-    /// `None` for a peer.
-    throttle: Option<Throttle>,
-    /// The rest of a read that had more calls than the throttle allows.
-    held_back: Vec<u8>,
-    authority: AuthorityRepair,
+    calls: CallReader,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -67,7 +61,7 @@ impl Connection {
         deadline: BoxFuture<'static, ()>,
         slot: OwnedSemaphorePermit,
     ) -> Self {
-        let throttle = state.queued_calls().cloned().map(Throttle::new);
+        let calls = CallReader::new(&state);
         Self {
             phase: Phase::Opening(opening),
             state,
@@ -78,10 +72,7 @@ impl Connection {
             is_http1: None,
             is_read_pending: false,
             close_check: None,
-            frames: Frames::new(),
-            throttle,
-            held_back: Vec::new(),
-            authority: AuthorityRepair::new(),
+            calls,
             _slot: slot,
         }
     }
@@ -90,12 +81,9 @@ impl Connection {
         self.state.clone()
     }
 
-    /// Checks the backlogs and the deadline, and continues the handshake.
+    /// Checks the pause, the backlogs and the deadline, and continues the handshake.
     fn poll_stream(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Stream>>> {
-        // `h2` may stop reading while it cannot write. A pause without end would slow down all other connections.
-        if let Some(throttle) = &mut self.throttle {
-            let _ = throttle.poll_pause(context);
-        }
+        self.calls.end_expired_pause(context);
         if self.state.poll_must_close(context).is_ready() {
             self.phase = Phase::Failed;
         }
@@ -135,34 +123,6 @@ impl Connection {
         buffer.advance(length);
         self.stranger_bytes += length;
         self.pause = (length == step).then(|| SystemClock.sleep(limits::READ_PAUSE));
-        Poll::Ready(Ok(()))
-    }
-
-    /// Repairs the headers that `buffer` has after `start`, and takes back the calls above `calls_max`.
-    fn pass_frames(&mut self, buffer: &mut ReadBuf<'_>, start: usize, calls_max: usize) {
-        let repair = |headers: &mut [u8]| self.authority.apply(headers);
-        let (calls, rest) = self
-            .frames
-            .advance(&mut buffer.filled_mut()[start..], calls_max, repair);
-        if let Some(throttle) = &mut self.throttle {
-            throttle.count_read(calls);
-        }
-        self.held_back.splice(..0, rest.iter().copied());
-        let taken = rest.len();
-        buffer.set_filled(buffer.filled().len() - taken);
-    }
-
-    /// The maximum number of calls in the next read.
-    fn poll_calls_max(&mut self, context: &mut Context<'_>) -> Poll<usize> {
-        let throttle = self.throttle.as_mut();
-        throttle.map_or(Poll::Ready(usize::MAX), |throttle| throttle.poll_calls_max(context))
-    }
-
-    fn poll_read_held_back(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_stream(context))?;
-        let (part, rest) = self.held_back.split_at(buffer.remaining().min(self.held_back.len()));
-        buffer.put_slice(part);
-        self.held_back = rest.to_vec();
         Poll::Ready(Ok(()))
     }
 
@@ -227,9 +187,11 @@ impl AsyncRead for Connection {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        let calls_max = ready!(self.poll_calls_max(context));
-        let read = if !self.held_back.is_empty() {
-            self.poll_read_held_back(context, buffer)
+        let allowed_calls = ready!(self.calls.poll_allowed_calls(context));
+        let read = if self.calls.has_held_back() {
+            ready!(self.poll_stream(context))?;
+            self.calls.read_held_back(buffer);
+            Poll::Ready(Ok(()))
         } else if self.state.is_known() {
             ready!(self.poll_stream(context))?.poll_read(context, buffer)
         } else {
@@ -241,7 +203,7 @@ impl AsyncRead for Connection {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         if self.is_http1 == Some(false) {
-            self.pass_frames(buffer, before, calls_max);
+            self.calls.pass(buffer, before, allowed_calls);
         }
         self.missing = self.missing.saturating_sub(buffer.filled().len() - before);
         read

@@ -1,4 +1,4 @@
-//! The borders of the HTTP/2 frames that a client sends. The crate `h2` does not expose them.
+//! The boundaries of the HTTP/2 frames that a client sends. The crate `h2` does not expose them.
 
 /// The length of the HTTP/2 connection preface. A request of HTTP/1.1 is longer.
 pub const PREFACE_BYTES: usize = 24;
@@ -23,15 +23,17 @@ impl Frames {
     }
 
     /// Moves over the next bytes of the connection, and passes those of headers to `on_headers`. Each `HEADERS` frame
-    /// counts as a call. Stops when `calls_max` calls have begun, and returns their number and the remaining bytes.
+    /// counts as a call. Returns the number of calls, and the remaining bytes.
+    ///
+    /// Stops after the frame head of the last allowed call. So the headers of that call belong to the remaining bytes.
     pub fn advance<'a>(
         &mut self,
         mut bytes: &'a mut [u8],
-        calls_max: usize,
+        allowed_calls: usize,
         mut on_headers: impl FnMut(&mut [u8]),
     ) -> (usize, &'a [u8]) {
         let mut calls = 0;
-        while !bytes.is_empty() && calls < calls_max {
+        while !bytes.is_empty() && calls < allowed_calls {
             let (head, filled) = &mut self.head;
             let wanted = if self.left > 0 { self.left } else { HEAD_BYTES - *filled };
             let (part, rest) = bytes.split_at_mut(wanted.min(bytes.len()));

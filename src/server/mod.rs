@@ -3,6 +3,7 @@
 mod accept;
 mod authority;
 mod backlog;
+mod call_reader;
 mod connection;
 mod frames;
 mod grpc;
@@ -80,7 +81,10 @@ pub async fn serve<S>(
         let (service, state) = (service.clone(), connection.state());
         let answer = service_fn(move |mut request: http::Request<Incoming>| {
             request.extensions_mut().insert(state.clone());
-            let (service, queued) = (service.clone(), state.queued_calls().map(QueueOfConnection::add_call));
+            let service = service.clone();
+            // hyper calls this closure in the task of the connection, and polls the future in a new task.
+            // The call counts as queued until that first poll.
+            let queued = state.queued_calls().map(QueueOfConnection::add_call);
             async move {
                 drop(queued);
                 grpc::call_with_deadline(&SystemClock, service, request.map(Body::new)).await

@@ -3,27 +3,30 @@
 //! With HTTP/2, hyper spawns a task for each call that it reads. All other limits apply only when this task runs. Until
 //! then, it takes kilobytes of memory, and delays the tasks of Raft that are queued behind it.
 //!
-//! Usually a connection reads all that has arrived. At [`QUEUED_CALLS_MAX`], it reads only
-//! [`CONNECTION_CALLS_RESERVED`] calls, and pauses until their tasks have run. The rest stays in its socket. So a
-//! client with few calls does not wait for all calls of the others.
+//! Usually a connection passes all that has arrived to `h2`. At [`QUEUED_CALLS_MAX`], it passes only
+//! [`QUEUED_CALLS_RESERVED`] calls, and pauses until their tasks have run. It holds back the rest of that read, and
+//! later bytes stay in the socket. So a client with few calls does not wait for all calls of the others.
 //!
-//! While any connection pauses, each one reads only an equal share of [`SHARED_CALLS`]. Otherwise the first connection
-//! that finds room would take all of it, again and again.
+//! While any connection pauses, each one passes only an equal share of [`QUEUED_CALLS_SHARED`]. Otherwise the first
+//! connection that finds room would take all of it, again and again.
+//!
+//! Calls of HTTP/1 and of peers are never held back.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use crate::clock::{BoxFuture, Clock as _, SystemClock};
-use crate::limits::{CONNECTION_CALLS_RESERVED, QUEUED_CALLS_MAX, READ_PAUSE, SHARED_CALLS};
+use crate::limits::{QUEUED_CALLS_MAX, QUEUED_CALLS_RESERVED, QUEUED_CALLS_SHARED, READ_PAUSE};
 
+/// Counts the queued calls of a port. The queue itself is that of tokio.
 #[derive(Default)]
 pub struct QueueOfPort {
     calls: AtomicUsize,
     paused_connections: AtomicUsize,
 }
 
-/// The part of one connection.
+/// Counts the queued calls of one connection.
 pub struct QueueOfConnection {
     port: Arc<QueueOfPort>,
     calls: AtomicUsize,
@@ -51,9 +54,9 @@ impl QueueOfPort {
     /// How many calls a connection may read between two pauses. `None` if there is no limit.
     fn share(&self) -> Option<usize> {
         match (self.calls.load(Relaxed), self.paused_connections.load(Relaxed)) {
-            (QUEUED_CALLS_MAX.., _) => Some(CONNECTION_CALLS_RESERVED),
+            (QUEUED_CALLS_MAX.., _) => Some(QUEUED_CALLS_RESERVED),
             (_, 0) => None,
-            (_, others) => Some(CONNECTION_CALLS_RESERVED.max(SHARED_CALLS / (others + 1))),
+            (_, others) => Some(QUEUED_CALLS_RESERVED.max(QUEUED_CALLS_SHARED / (others + 1))),
         }
     }
 }
@@ -83,7 +86,7 @@ impl Throttle {
     }
 
     /// The maximum number of calls in the next read, which is at least 1.
-    pub fn poll_calls_max(&mut self, context: &mut Context<'_>) -> Poll<usize> {
+    pub fn poll_allowed_calls(&mut self, context: &mut Context<'_>) -> Poll<usize> {
         loop {
             ready!(self.poll_pause(context));
             let Some(share) = self.queue.port.share() else {
@@ -114,6 +117,7 @@ impl Throttle {
     fn end_pause(&mut self) {
         if self.pause.take().is_some() {
             self.queue.port.paused_connections.fetch_sub(1, Relaxed);
+            // Calls that are still queued count towards the next share.
             self.used = self.queue.calls.load(Relaxed);
         }
     }
@@ -131,10 +135,10 @@ mod tests {
 
     use super::*;
 
-    async fn calls_max(throttle: &mut Throttle) -> Poll<usize> {
+    async fn allowed_calls(throttle: &mut Throttle) -> Poll<usize> {
         tokio::select! {
             biased;
-            calls = poll_fn(|context| throttle.poll_calls_max(context)) => Poll::Ready(calls),
+            calls = poll_fn(|context| throttle.poll_allowed_calls(context)) => Poll::Ready(calls),
             () = SystemClock.sleep(10 * READ_PAUSE) => Poll::Pending,
         }
     }
@@ -153,14 +157,14 @@ mod tests {
     async fn at_the_limit_a_connection_waits_only_for_its_own_calls() {
         let [mut own, mut other] = two_connections();
         let other_calls = read(&mut other, QUEUED_CALLS_MAX);
-        let reserved = Poll::Ready(CONNECTION_CALLS_RESERVED);
-        assert_eq!(calls_max(&mut own).await, reserved);
-        let own_calls = read(&mut own, CONNECTION_CALLS_RESERVED);
-        assert_eq!(calls_max(&mut own).await, Poll::Pending);
+        let reserved = Poll::Ready(QUEUED_CALLS_RESERVED);
+        assert_eq!(allowed_calls(&mut own).await, reserved);
+        let own_calls = read(&mut own, QUEUED_CALLS_RESERVED);
+        assert_eq!(allowed_calls(&mut own).await, Poll::Pending);
         drop(own_calls);
-        assert_eq!(calls_max(&mut own).await, reserved);
+        assert_eq!(allowed_calls(&mut own).await, reserved);
         drop(other_calls);
-        assert_eq!(calls_max(&mut own).await, Poll::Ready(usize::MAX));
+        assert_eq!(allowed_calls(&mut own).await, Poll::Ready(usize::MAX));
     }
 
     /// Symptom: of 16 equal clients, one got 4,095 replies a second, and another one 280.
@@ -168,10 +172,10 @@ mod tests {
     async fn a_connection_leaves_room_for_a_paused_one_until_that_closes() {
         let [mut own, mut other] = two_connections();
         let other_calls = read(&mut other, QUEUED_CALLS_MAX);
-        assert_eq!(calls_max(&mut other).await, Poll::Pending);
+        assert_eq!(allowed_calls(&mut other).await, Poll::Pending);
         drop(other_calls);
-        assert_eq!(calls_max(&mut own).await, Poll::Ready(SHARED_CALLS / 2));
+        assert_eq!(allowed_calls(&mut own).await, Poll::Ready(QUEUED_CALLS_SHARED / 2));
         drop(other);
-        assert_eq!(calls_max(&mut own).await, Poll::Ready(usize::MAX));
+        assert_eq!(allowed_calls(&mut own).await, Poll::Ready(usize::MAX));
     }
 }

@@ -59,7 +59,7 @@ impl ConnectionState {
     }
 
     /// The address from which the client has connected. `None` for a peer.
-    pub fn client_address(&self) -> Option<SocketAddr> {
+    pub fn remote_address(&self) -> Option<SocketAddr> {
         self.0.limits.as_ref().map(|limits| limits.client)
     }
 

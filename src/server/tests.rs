@@ -134,7 +134,8 @@ async fn a_burst_of_calls_waits_in_the_sockets() {
     for client in &mut clients {
         client.write_all(&burst).await.unwrap();
     }
-    let tasks_max = limits::QUEUED_CALLS_MAX + CALLS + CONNECTIONS * (limits::CONNECTION_CALLS_RESERVED + 2);
+    // Each connection also has its own task, and may have begun one call before its pause.
+    let tasks_max = limits::QUEUED_CALLS_MAX + CALLS + CONNECTIONS * (limits::QUEUED_CALLS_RESERVED + 2);
     for _ in 0..CONNECTIONS * CALLS {
         let tasks = tasks.recv().await.unwrap();
         assert!(tasks <= tasks_max, "{tasks} tasks");
