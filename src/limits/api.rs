@@ -11,15 +11,14 @@ pub const CONNECTION_STREAMS_MAX: u32 = 4 * 1024;
 pub const STREAMS_MAX_DEFAULT: usize = 64 * 1024;
 /// Each connection may have this many gRPC streams, even if the node then exceeds `--streams-max`.
 pub const CONNECTION_STREAMS_RESERVED: usize = 8;
-/// The limit for queued calls: calls of clients whose task has not run yet. Above it, connections pause. It is checked
-/// before a read, so each thread can exceed it by [`CONNECTION_STREAMS_MAX`].
-pub const QUEUED_CALLS_MAX: usize = 4 * 1024;
-/// While any connection pauses, the connections divide this number of calls equally. It is small, because a task of
-/// Raft may be queued behind all these calls.
-pub const QUEUED_CALLS_SHARED: usize = QUEUED_CALLS_MAX / 4;
-/// The number of calls that each connection may still queue at [`QUEUED_CALLS_MAX`].
-pub const QUEUED_CALLS_RESERVED: usize = 2;
-/// How long a throttled connection or a stranger stops reading, so that the tasks of its calls can run. After a mere
+/// The limit for queued calls: calls of clients whose task has not run yet. Above it, further bursts of calls wait.
+/// A burst is read whole, so each thread can exceed the limit by [`CONNECTION_STREAMS_MAX`].
+pub const QUEUED_CALLS_MAX: usize = 1024;
+/// Each connection may queue this many calls without waiting. They do not count towards [`QUEUED_CALLS_MAX`].
+pub const QUEUED_CALLS_RESERVED: usize = 8;
+/// A node logs a warning if a burst of calls has waited for this time.
+pub const BURST_WAIT_WARNING: Duration = Duration::from_secs(1);
+/// How long a connection with a burst, or of a stranger, stops reading so that queued calls can run. After a mere
 /// yield, `h2` would read again in the same task.
 pub const READ_PAUSE: Duration = Duration::from_millis(1);
 /// The maximum number of etcd's calls that wait on one connection: `Lock`, `Campaign` and `Observe`. Above it they are

@@ -106,7 +106,7 @@ mod tests {
         let (mut bytes, mut repair) = ([&[1; PREFACE_BYTES], frames].concat(), AuthorityRepair::new());
         let mut position = Frames::new();
         for read in bytes.chunks_mut(read_bytes) {
-            position.advance(read, usize::MAX, |headers| repair.apply(headers));
+            position.advance(read, |headers| repair.apply(headers));
         }
         bytes.split_off(PREFACE_BYTES)
     }

@@ -1,101 +1,151 @@
-//! The step between a connection of HTTP/2 and the crate `h2`: it repairs headers, and holds back calls.
+//! The step between a connection of HTTP/2 and the crate `h2`: it repairs headers, and holds back bursts of calls.
+//!
+//! In its turn (see `queued_calls.rs`), a connection reads all that has arrived. A burst must not be passed in parts:
+//! - Many clients send the headers of all calls before the first body. These calls would count as unfinished.
+//! - `h2` drops the calls of a client that has gone, but only if it reads them together with the end of the connection.
 
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use tokio::io::ReadBuf;
 
-use super::ConnectionState;
 use super::authority::AuthorityRepair;
 use super::frames::Frames;
-use super::queued_calls::Throttle;
+use super::queued_calls::QueueOfConnection;
+use crate::clock::BoxFuture;
 
 pub struct CallReader {
     frames: Frames,
     authority: AuthorityRepair,
-    /// `None` for a peer.
-    throttle: Option<Throttle>,
-    /// The rest of one read that had more calls than the throttle allows.
-    held_back: Vec<u8>,
+    /// `None` for a peer, whose calls never wait.
+    queue: Option<Arc<QueueOfConnection>>,
+    turn: Turn,
+    /// The read in which a waiting burst has begun. Later bytes stay in the socket.
+    held_back: Option<Bytes>,
+}
+
+enum Turn {
+    /// With the number of calls since the socket was empty. `h2` reads them all before hyper queues the first one.
+    NotNeeded(usize),
+    Waiting(BoxFuture<'static, ()>),
+    Granted,
 }
 
 impl CallReader {
-    pub fn new(connection: &ConnectionState) -> Self {
+    pub const fn new(queue: Option<Arc<QueueOfConnection>>) -> Self {
         Self {
             frames: Frames::new(),
             authority: AuthorityRepair::new(),
-            throttle: connection.queued_calls().cloned().map(Throttle::new),
-            held_back: Vec::new(),
+            queue,
+            turn: Turn::NotNeeded(0),
+            held_back: None,
         }
     }
 
-    /// As [`Throttle::poll_allowed_calls`].
-    pub fn poll_allowed_calls(&mut self, context: &mut Context<'_>) -> Poll<usize> {
-        let throttle = self.throttle.as_mut();
-        throttle.map_or(Poll::Ready(usize::MAX), |throttle| throttle.poll_allowed_calls(context))
+    /// Repairs the bytes that were just read, which `buffer` has after `start`. Takes them back if they must wait.
+    pub fn inspect(&mut self, buffer: &mut ReadBuf<'_>, start: usize) {
+        let bytes = &mut buffer.filled_mut()[start..];
+        let new_calls = self.frames.advance(bytes, |headers| self.authority.apply(headers));
+        let (Some(queue), Turn::NotNeeded(calls), 1..) = (&self.queue, &mut self.turn, new_calls) else {
+            return;
+        };
+        *calls += new_calls;
+        if queue.is_burst(*calls) {
+            self.turn = queue.wait_for_turn(*calls).map_or(Turn::Granted, Turn::Waiting);
+        }
+        if let Turn::Waiting(_) = self.turn {
+            self.held_back = Some(Bytes::copy_from_slice(bytes));
+            buffer.set_filled(start);
+        }
     }
 
-    /// Writes must call this, because `h2` may stop reading while it cannot write. Otherwise the connection would still
-    /// count as paused, and reduce the share of the others.
-    pub fn end_expired_pause(&mut self, context: &mut Context<'_>) {
-        if let Some(throttle) = &mut self.throttle {
-            let _ = throttle.poll_pause(context);
+    /// Call this when the socket is empty.
+    pub fn end_turn(&mut self) {
+        self.turn = Turn::NotNeeded(0);
+    }
+
+    /// Completes unless a burst still waits.
+    pub fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if let Turn::Waiting(wait) = &mut self.turn {
+            ready!(wait.as_mut().poll(context));
+            self.turn = Turn::Granted;
         }
+        Poll::Ready(())
     }
 
     pub const fn has_held_back(&self) -> bool {
-        !self.held_back.is_empty()
+        self.held_back.is_some()
     }
 
-    pub fn read_held_back(&mut self, buffer: &mut ReadBuf<'_>) {
-        let (part, rest) = self.held_back.split_at(buffer.remaining().min(self.held_back.len()));
-        buffer.put_slice(part);
-        // A copy, so that an idle connection keeps no buffer.
-        self.held_back = rest.to_vec();
-    }
-
-    /// Repairs the headers that `buffer` has after `start`, and takes back the calls above `allowed_calls`.
-    pub fn pass(&mut self, buffer: &mut ReadBuf<'_>, start: usize, allowed_calls: usize) {
-        let end = buffer.filled().len();
-        let repair = |headers: &mut [u8]| self.authority.apply(headers);
-        let (calls, rest) = self
-            .frames
-            .advance(&mut buffer.filled_mut()[start..], allowed_calls, repair);
-        if let Some(throttle) = &mut self.throttle {
-            throttle.count_read(calls);
+    /// Moves the bytes that were held back into `buffer`, if there are any.
+    pub fn poll_held_back(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<()> {
+        ready!(self.poll_turn(context));
+        if let Some(mut bytes) = self.held_back.take() {
+            buffer.put_slice(&bytes.split_to(buffer.remaining().min(bytes.len())));
+            self.held_back = (!bytes.is_empty()).then_some(bytes);
         }
-        // At the front, because these bytes may have come from there.
-        self.held_back.splice(..0, rest.iter().copied());
-        let end = end - rest.len();
-        buffer.set_filled(end);
+        Poll::Ready(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
+    use std::future::poll_fn;
 
     use super::*;
-    use crate::server::frames::tests::frame;
+    use crate::limits::QUEUED_CALLS_RESERVED;
+    use crate::server::frames::tests::{DATA, frame};
     use crate::server::frames::{HEADERS, PREFACE_BYTES};
+    use crate::server::queued_calls::{QueueOfPort, tests::fill};
 
-    proptest! {
-        #[test]
-        fn held_back_bytes_keep_their_order(reads in prop::collection::vec((1..200_usize, 1..4_usize), 1..9)) {
-            let mut sent = vec![0; PREFACE_BYTES];
-            sent.extend((0..40).flat_map(|stream| frame(HEADERS, 0, stream, b"call")));
-            let (mut reader, mut passed) = (CallReader::new(&ConnectionState::default()), Vec::new());
-            reader.held_back.clone_from(&sent);
-            let mut reads = reads.into_iter().cycle();
-            while reader.has_held_back() {
-                let (length, allowed_calls) = reads.next().unwrap();
-                let mut bytes = vec![0; length];
-                let mut buffer = ReadBuf::new(&mut bytes);
-                reader.read_held_back(&mut buffer);
-                reader.pass(&mut buffer, 0, allowed_calls);
-                prop_assert!(!buffer.filled().is_empty(), "an empty read means the end of the connection");
-                passed.extend_from_slice(buffer.filled());
-            }
-            prop_assert_eq!(passed, sent);
+    fn reader_at(port: &Arc<QueueOfPort>) -> CallReader {
+        let mut reader = CallReader::new(Some(port.add_connection()));
+        assert!(passes(&mut reader, &[0; PREFACE_BYTES]));
+        reader
+    }
+
+    fn passes(reader: &mut CallReader, read: &[u8]) -> bool {
+        let mut bytes = read.to_vec();
+        let mut buffer = ReadBuf::new(&mut bytes);
+        buffer.advance(read.len());
+        reader.inspect(&mut buffer, 0);
+        !buffer.filled().is_empty()
+    }
+
+    fn calls(count: usize) -> Vec<u8> {
+        frame(HEADERS, 0, 1, b"call").repeat(count)
+    }
+
+    #[test]
+    fn messages_and_a_few_calls_do_not_wait() {
+        let port = QueueOfPort::new();
+        let (_others, mut reader) = (fill(&port), reader_at(&port));
+        for _ in 0..2 {
+            reader.end_turn();
+            assert!(passes(&mut reader, &calls(QUEUED_CALLS_RESERVED)));
+            assert!(passes(&mut reader, &frame(DATA, 0, 1, b"renew").repeat(100)));
         }
+        assert!(!passes(&mut reader, &calls(1)));
+    }
+
+    /// Symptom: the node held back the bodies of started calls, and then closed their connections as unfinished.
+    #[tokio::test(start_paused = true)]
+    async fn a_turn_lasts_until_the_socket_is_empty() {
+        let (port, burst, mut passed) = (QueueOfPort::new(), calls(100), Vec::new());
+        let (others, mut reader) = (fill(&port), reader_at(&port));
+        assert!(!passes(&mut reader, &burst));
+        drop(others);
+        while reader.has_held_back() {
+            let mut bytes = [0; 7];
+            let mut buffer = ReadBuf::new(&mut bytes);
+            poll_fn(|context| reader.poll_held_back(context, &mut buffer)).await;
+            passed.extend_from_slice(buffer.filled());
+        }
+        assert_eq!(passed, burst);
+        let _others = fill(&port);
+        assert!(passes(&mut reader, &burst));
+        reader.end_turn();
+        assert!(!passes(&mut reader, &burst));
     }
 }

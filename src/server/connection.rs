@@ -61,7 +61,7 @@ impl Connection {
         deadline: BoxFuture<'static, ()>,
         slot: OwnedSemaphorePermit,
     ) -> Self {
-        let calls = CallReader::new(&state);
+        let calls = CallReader::new(state.queued_calls().cloned());
         Self {
             phase: Phase::Opening(opening),
             state,
@@ -81,9 +81,10 @@ impl Connection {
         self.state.clone()
     }
 
-    /// Checks the pause, the backlogs and the deadline, and continues the handshake.
+    /// Checks the backlogs and the deadline, and continues the handshake and the wait for a turn.
     fn poll_stream(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Stream>>> {
-        self.calls.end_expired_pause(context);
+        // `h2` may stop reading while it cannot write. The connection must not block the line then.
+        let _ = self.calls.poll_turn(context);
         if self.state.poll_must_close(context).is_ready() {
             self.phase = Phase::Failed;
         }
@@ -101,6 +102,27 @@ impl Connection {
             Phase::Open(stream) => Ok(Pin::new(stream)),
             _ => Err(io::ErrorKind::ConnectionAborted.into()),
         })
+    }
+
+    /// Adds nothing to `buffer` if the bytes are held back.
+    fn poll_read_socket(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        let read = match self.state.is_known() {
+            true => ready!(self.poll_stream(context))?.poll_read(context, buffer),
+            false => self.poll_read_stranger(context, buffer),
+        };
+        self.is_read_pending = read.is_pending();
+        if self.is_abandoned(&buffer.filled()[before..]) {
+            buffer.set_filled(before);
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
+        self.missing = self.missing.saturating_sub(buffer.filled().len() - before);
+        if read.is_pending() {
+            self.calls.end_turn();
+        } else if self.is_http1 == Some(false) {
+            self.calls.inspect(buffer, before);
+        }
+        read
     }
 
     /// Reads a few bytes, and lets the server answer them before the next read. Twelve bytes of HTTP/2 are a call that
@@ -186,27 +208,10 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        let allowed_calls = ready!(self.calls.poll_allowed_calls(context));
-        let read = if self.calls.has_held_back() {
-            ready!(self.poll_stream(context))?;
-            self.calls.read_held_back(buffer);
-            Poll::Ready(Ok(()))
-        } else if self.state.is_known() {
-            ready!(self.poll_stream(context))?.poll_read(context, buffer)
-        } else {
-            self.poll_read_stranger(context, buffer)
-        };
-        self.is_read_pending = read.is_pending();
-        if self.is_abandoned(&buffer.filled()[before..]) {
-            buffer.set_filled(before);
-            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        if !self.calls.has_held_back() {
+            ready!(self.poll_read_socket(context, buffer))?;
         }
-        if self.is_http1 == Some(false) {
-            self.calls.pass(buffer, before, allowed_calls);
-        }
-        self.missing = self.missing.saturating_sub(buffer.filled().len() - before);
-        read
+        self.calls.poll_held_back(context, buffer).map(Ok)
     }
 }
 

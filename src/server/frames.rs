@@ -22,18 +22,11 @@ impl Frames {
         }
     }
 
-    /// Moves over the next bytes of the connection, and passes those of headers to `on_headers`. Each `HEADERS` frame
-    /// counts as a call. Returns the number of calls, and the remaining bytes.
-    ///
-    /// Stops after the frame head of the last allowed call. So the headers of that call belong to the remaining bytes.
-    pub fn advance<'a>(
-        &mut self,
-        mut bytes: &'a mut [u8],
-        allowed_calls: usize,
-        mut on_headers: impl FnMut(&mut [u8]),
-    ) -> (usize, &'a [u8]) {
+    /// Moves over the next bytes of the connection, and passes those of headers to `on_headers`.
+    /// Returns the number of new `HEADERS` frames. Each call begins with one.
+    pub fn advance(&mut self, mut bytes: &mut [u8], mut on_headers: impl FnMut(&mut [u8])) -> usize {
         let mut calls = 0;
-        while !bytes.is_empty() && calls < allowed_calls {
+        while !bytes.is_empty() {
             let (head, filled) = &mut self.head;
             let wanted = if self.left > 0 { self.left } else { HEAD_BYTES - *filled };
             let (part, rest) = bytes.split_at_mut(wanted.min(bytes.len()));
@@ -52,7 +45,7 @@ impl Frames {
             }
             bytes = rest;
         }
-        (calls, bytes)
+        calls
     }
 }
 
@@ -71,22 +64,14 @@ pub mod tests {
 
     proptest! {
         #[test]
-        fn a_read_contains_no_more_calls_than_allowed(
+        fn each_call_counts_once(
             sent in prop::collection::vec((DATA..=HEADERS, prop_oneof![Just(0), 0..40_usize]), 0..40),
-            allowed in 1..5_usize,
             read_bytes in 1..200_usize,
         ) {
             let mut bytes = vec![HEADERS; PREFACE_BYTES];
             bytes.extend(sent.iter().flat_map(|(kind, length)| frame(*kind, 0, 1, &vec![HEADERS; *length])));
-            let (mut frames, mut total) = (Frames::new(), 0);
-            while !bytes.is_empty() {
-                let mut read = bytes[..read_bytes.min(bytes.len())].to_vec();
-                let (calls, rest) = frames.advance(&mut read, allowed, |_| {});
-                prop_assert!(calls == allowed || (calls < allowed && rest.is_empty()));
-                let left = rest.len();
-                bytes.drain(..read.len() - left);
-                total += calls;
-            }
+            let mut frames = Frames::new();
+            let total: usize = bytes.chunks_mut(read_bytes).map(|read| frames.advance(read, |_| {})).sum();
             prop_assert_eq!(total, sent.iter().filter(|(kind, _)| *kind == HEADERS).count());
         }
     }

@@ -42,7 +42,7 @@ impl PortLimits {
             unread: BacklogOfPort::new(Kind::UnreadReplies),
             unfinished: BacklogOfPort::new(Kind::UnfinishedRequests),
             streams: StreamsOfPort::new(streams_max),
-            queued_calls: Arc::default(),
+            queued_calls: QueueOfPort::new(),
         }
     }
 

@@ -2,12 +2,14 @@
 
 use std::task::{Context, Waker};
 
+use futures_util::FutureExt as _;
+use http_body_util::BodyExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
 use super::frames::HEADERS;
-use super::frames::tests::frame;
+use super::frames::tests::{DATA, frame};
 use super::*;
 use crate::env::{Spawn as _, TokioSpawn};
 use crate::security::Security;
@@ -86,12 +88,12 @@ async fn other_tasks_run_between_two_new_connections() {
     assert!(connections.is_empty());
 }
 
-/// Serves HTTP/2. Each call reports the number of tasks that exist when it starts.
+/// Serves HTTP/2. Each call reports the number of tasks that exist when it starts, and then reads its body.
 fn serve_and_count_tasks(listener: TcpListener) -> mpsc::UnboundedReceiver<usize> {
     let (sender, tasks) = mpsc::unbounded_channel();
-    let service = tower::service_fn(move |_| {
+    let service = tower::service_fn(move |request: http::Request<Body>| {
         let _ = sender.send(tokio::runtime::Handle::current().metrics().num_alive_tasks());
-        async { Ok(http::Response::default()) }
+        request.into_body().collect().map(|_| Ok(http::Response::default()))
     });
     let settings = HttpSettings {
         http1_head_bytes_max: None,
@@ -108,34 +110,40 @@ fn serve_and_count_tasks(listener: TcpListener) -> mpsc::UnboundedReceiver<usize
     tasks
 }
 
+/// The headers of all calls, and then their bodies. nghttp2 sends them in this order.
+fn burst_of(calls: usize, first_stream: u32) -> Vec<u8> {
+    const END_STREAM: u8 = 1;
+    const END_HEADERS: u8 = 4;
+    const POST_ROOT: &[u8] = b"\x83\x86\x84";
+    let streams = || (first_stream..).step_by(2).take(calls);
+    let headers = streams().flat_map(|stream| frame(HEADERS, END_HEADERS, stream, POST_ROOT));
+    let bodies = streams().flat_map(|stream| frame(DATA, END_STREAM, stream, b"body"));
+    headers.chain(bodies).collect()
+}
+
 /// Symptom: 900 connections sent 1,000 calls each. The node took 3 GB, and answered nothing for 11 s.
 #[tokio::test]
 async fn a_burst_of_calls_waits_in_the_sockets() {
     const CONNECTIONS: usize = 20;
     const CALLS: usize = 500;
     const SETTINGS: u8 = 4;
-    const END_STREAM_AND_HEADERS: u8 = 5;
-    const GET_ROOT: &[u8] = b"\x82\x86\x84";
     let listener = bind("127.0.0.1:0").await.unwrap();
     let connect = |_| TcpStream::connect(listener.local_addr().unwrap());
     let mut clients = futures_util::future::try_join_all((0..CONNECTIONS).map(connect))
         .await
         .unwrap();
     let mut tasks = serve_and_count_tasks(listener);
-    let mut calls = (1..)
-        .step_by(2)
-        .map(|stream| frame(HEADERS, END_STREAM_AND_HEADERS, stream, GET_ROOT));
-    let start = [PREFACE, &frame(SETTINGS, 0, 0, &[]), &calls.next().unwrap()].concat();
+    let start = [PREFACE, &frame(SETTINGS, 0, 0, &[]), &burst_of(1, 1)].concat();
     for client in &mut clients {
         client.write_all(&start).await.unwrap();
         tasks.recv().await.unwrap();
     }
-    let burst = Vec::from_iter(calls.take(CALLS).flatten());
+    let burst = burst_of(CALLS, 3);
     for client in &mut clients {
         client.write_all(&burst).await.unwrap();
     }
-    // Each connection also has its own task, and may have begun one call before its pause.
-    let tasks_max = limits::QUEUED_CALLS_MAX + CALLS + CONNECTIONS * (limits::QUEUED_CALLS_RESERVED + 2);
+    // Each connection also has its own task.
+    let tasks_max = limits::QUEUED_CALLS_MAX + CALLS + CONNECTIONS * (limits::QUEUED_CALLS_RESERVED + 1);
     for _ in 0..CONNECTIONS * CALLS {
         let tasks = tasks.recv().await.unwrap();
         assert!(tasks <= tasks_max, "{tasks} tasks");
