@@ -344,6 +344,9 @@ pub const HTTP1_SILENT_MS: u32 = 20_000;
 /// The connections that wait until a port accepts them. Above it, a client waits a second for each new attempt. The
 /// default of 128 is too low when all clients of a dead node arrive together.
 pub const LISTEN_BACKLOG: i32 = 4096;
+/// After this many new connections, a port lets all other tasks run. With more, a storm of connections delays the calls
+/// on open ones. With fewer, a busy node accepts too slowly, and health checks time out.
+pub const ACCEPT_BATCH: usize = 16;
 /// A connection between nodes gets a ping after this time without data, and is closed after the same time without
 /// a reply.
 pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(2);

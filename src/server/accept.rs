@@ -75,6 +75,7 @@ pub async fn accept(listener: TcpListener, bounds: Bounds, serve: impl Fn(Connec
     let (max, reports) = (bounds.connections_max, RareWarning::default());
     let (mut slots, handshakes) = (Slots::new(max), Arc::new(Handshakes::new(&bounds)));
     let port = (!bounds.is_for_peers).then(|| PortLimits::new(bounds.streams_max));
+    let mut accepted = 0;
     loop {
         let (socket, from) = match listener.accept().await {
             Ok(connection) => connection,
@@ -106,7 +107,9 @@ pub async fn accept(listener: TcpListener, bounds: Bounds, serve: impl Fn(Connec
         }
         let opening = Box::pin(Arc::clone(&handshakes).open(socket, from, state.clone()));
         serve(Connection::new(opening, state, deadline, slot));
-        // Lets existing connections run. Otherwise a burst of new ones delays their calls, and takes much more memory.
-        tokio::task::yield_now().await;
+        accepted = (accepted + 1) % limits::ACCEPT_BATCH;
+        if accepted == 0 {
+            tokio::task::yield_now().await;
+        }
     }
 }

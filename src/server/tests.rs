@@ -77,15 +77,19 @@ async fn a_full_port_closes_new_connections_and_keeps_the_others() {
     assert!(connections.recv().await.is_some(), "a slot that is free again is used");
 }
 
-/// Symptom: during a storm of new connections, calls on open ones took three times as long.
+/// Symptom: during a storm of new connections, calls on open ones took three times as long. With batches of one,
+/// a busy node failed the health check of HAProxy.
 #[tokio::test]
-async fn other_tasks_run_between_two_new_connections() {
+async fn other_tasks_run_between_two_batches_of_new_connections() {
+    let count = 2 * limits::ACCEPT_BATCH;
     let listener = bind("127.0.0.1:0").await.unwrap();
     let connect = |_| TcpStream::connect(listener.local_addr().unwrap());
-    let _clients = futures_util::future::try_join_all((0..8).map(connect)).await.unwrap();
-    let mut connections = accepted_by(listener, Bounds::for_clients(8, &Security::default()));
+    let _clients = futures_util::future::try_join_all((0..count).map(connect))
+        .await
+        .unwrap();
+    let mut connections = accepted_by(listener, Bounds::for_clients(count, &Security::default()));
     connections.recv().await.unwrap();
-    assert!(connections.is_empty());
+    assert_eq!(1 + connections.len(), limits::ACCEPT_BATCH);
 }
 
 /// Serves HTTP/2. Each call reports the number of tasks that exist when it starts, and then reads its body.
