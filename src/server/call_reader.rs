@@ -3,6 +3,8 @@
 //! In its turn (see `queued_calls.rs`), a connection reads all that has arrived. A burst must not be passed in parts:
 //! - Many clients send the headers of all calls before the first body. These calls would count as unfinished.
 //! - `h2` drops the calls of a client that has gone, but only if it reads them together with the end of the connection.
+//!
+//! A burst that is larger than the buffer of the socket still needs several turns.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -97,10 +99,11 @@ mod tests {
     use crate::limits::QUEUED_CALLS_RESERVED;
     use crate::server::frames::tests::{DATA, frame};
     use crate::server::frames::{HEADERS, PREFACE_BYTES};
-    use crate::server::queued_calls::{QueueOfPort, tests::fill};
+    use crate::server::queued_calls::QueueOfPort;
+    use crate::server::queued_calls::tests::{connect, fill};
 
     fn reader_at(port: &Arc<QueueOfPort>) -> CallReader {
-        let mut reader = CallReader::new(Some(port.add_connection()));
+        let mut reader = CallReader::new(Some(connect(port)));
         assert!(passes(&mut reader, &[0; PREFACE_BYTES]));
         reader
     }

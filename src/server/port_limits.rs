@@ -32,6 +32,7 @@ pub struct PortUsage {
     pub open_streams: usize,
     pub streams_max: usize,
     pub refused_streams: u64,
+    pub delayed_bursts: u64,
     pub unread: BacklogUsage,
     pub unfinished: BacklogUsage,
 }
@@ -52,7 +53,7 @@ impl PortLimits {
             client,
             unread: self.unread.add_connection(client),
             unfinished: self.unfinished.add_connection(client),
-            queued_calls: self.queued_calls.add_connection(),
+            queued_calls: self.queued_calls.add_connection(client),
         }
     }
 }
@@ -76,6 +77,7 @@ impl ConnectionLimits {
             open_streams: streams.open,
             streams_max: streams.max,
             refused_streams: streams.refused,
+            delayed_bursts: self.port.queued_calls.delayed_bursts(),
             unread,
             unfinished,
         }

@@ -4,10 +4,13 @@
 //! then, it takes kilobytes of memory, and delays the tasks of Raft that are queued behind it.
 //!
 //! So at [`QUEUED_CALLS_MAX`], connections with a burst of calls wait for their turn, in the order of arrival. A burst
-//! is more than [`QUEUED_CALLS_RESERVED`] calls. Other connections do not wait, so their clients can renew leases.
+//! is more than [`QUEUED_CALLS_RESERVED`] calls. Other connections do not wait for a turn.
+//!
+//! This does not limit calls that have started, such as those that the node has forwarded to a leader.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 use tokio::sync::Semaphore;
 
@@ -21,12 +24,14 @@ pub struct QueueOfPort {
     calls: AtomicUsize,
     /// Keeps the order of the waiting bursts. The oldest ones hold a permit for each call, and only they look for room.
     line: Semaphore,
+    delayed_bursts: AtomicU64,
     warning: RareWarning,
 }
 
 /// Counts the queued calls of one connection.
 pub struct QueueOfConnection {
     port: Arc<QueueOfPort>,
+    client: SocketAddr,
     calls: AtomicUsize,
 }
 
@@ -41,22 +46,29 @@ impl QueueOfPort {
         Arc::new(Self {
             calls: AtomicUsize::default(),
             line: Semaphore::new(QUEUED_CALLS_MAX),
+            delayed_bursts: AtomicU64::default(),
             warning: RareWarning::default(),
         })
     }
 
-    pub fn add_connection(self: &Arc<Self>) -> Arc<QueueOfConnection> {
+    pub fn add_connection(self: &Arc<Self>, client: SocketAddr) -> Arc<QueueOfConnection> {
         Arc::new(QueueOfConnection {
             port: Arc::clone(self),
+            client,
             calls: AtomicUsize::default(),
         })
+    }
+
+    pub fn delayed_bursts(&self) -> u64 {
+        self.delayed_bursts.load(Relaxed)
     }
 
     fn is_full(&self) -> bool {
         self.calls.load(Relaxed) >= QUEUED_CALLS_MAX
     }
 
-    async fn wait_in_line(self: Arc<Self>, calls: usize) {
+    async fn wait_in_line(self: Arc<Self>, client: SocketAddr, calls: usize) {
+        self.delayed_bursts.fetch_add(1, Relaxed);
         let start = SystemClock.now();
         let permits = u32::try_from(calls.min(QUEUED_CALLS_MAX)).expect("the limit is small");
         let _place = self.line.acquire_many(permits).await;
@@ -68,7 +80,7 @@ impl QueueOfPort {
             self.warning.warn(
                 &SystemClock,
                 format_args!(
-                    "too many calls at a time: a connection was not read for {waited:.1?}. \
+                    "too many calls at a time: calls of {client} have waited {waited:.1?}, and others may wait longer. \
                      Limit the concurrent calls of the clients, or spread the clients over more nodes"
                 ),
             );
@@ -98,7 +110,7 @@ impl QueueOfConnection {
     pub fn wait_for_turn(&self, calls: usize) -> Option<BoxFuture<'static, ()>> {
         let others_wait = self.port.line.available_permits() < QUEUED_CALLS_MAX;
         match others_wait || self.port.is_full() {
-            true => Some(Box::pin(Arc::clone(&self.port).wait_in_line(calls))),
+            true => Some(Box::pin(Arc::clone(&self.port).wait_in_line(self.client, calls))),
             false => None,
         }
     }
@@ -119,9 +131,13 @@ pub mod tests {
 
     use super::*;
 
+    pub fn connect(port: &Arc<QueueOfPort>) -> Arc<QueueOfConnection> {
+        port.add_connection(([127, 0, 0, 1], 1).into())
+    }
+
     /// Another connection fills the port, until the result is dropped.
     pub fn fill(port: &Arc<QueueOfPort>) -> Vec<QueuedCall> {
-        let other = port.add_connection();
+        let other = connect(port);
         Vec::from_iter((0..QUEUED_CALLS_RESERVED + QUEUED_CALLS_MAX).map(|_| other.add_call()))
     }
 
@@ -129,9 +145,7 @@ pub mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_new_burst_waits_behind_an_older_one() {
         let port = QueueOfPort::new();
-        let (calls, burst) = (fill(&port), || {
-            port.add_connection().wait_for_turn(2 * QUEUED_CALLS_MAX)
-        });
+        let (calls, burst) = (fill(&port), || connect(&port).wait_for_turn(2 * QUEUED_CALLS_MAX));
         let mut older = burst().unwrap();
         assert!(older.as_mut().now_or_never().is_none());
         drop(calls);
@@ -140,12 +154,13 @@ pub mod tests {
         older.await;
         newer.await;
         assert!(burst().is_none());
+        assert_eq!(port.delayed_bursts(), 2);
     }
 
     #[test]
     fn reserved_calls_do_not_fill_the_port() {
         let port = QueueOfPort::new();
-        let _calls = Vec::from_iter((0..QUEUED_CALLS_MAX).map(|_| port.add_connection().add_call()));
+        let _calls = Vec::from_iter((0..QUEUED_CALLS_MAX).map(|_| connect(&port).add_call()));
         assert!(!port.is_full());
     }
 }

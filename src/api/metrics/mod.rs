@@ -343,6 +343,11 @@ fn add_port(out: &mut Registry, usage: &PortUsage) {
         ConstCounter::new(usage.refused_streams),
     );
     out.register(
+        "kapu_delayed_bursts",
+        "Bursts of calls that had to wait before this node read them",
+        ConstCounter::new(usage.delayed_bursts),
+    );
+    out.register(
         "kapu_unread_bytes",
         "Memory of the replies that clients have not read",
         gauge(usage.unread.bytes),

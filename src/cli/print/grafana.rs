@@ -21,7 +21,7 @@ enum Panel {
 use Panel::{Lines, Number, Problem, Rate, Row, Times};
 
 #[rustfmt::skip]
-const PANELS: [(&str, Panel); 39] = [
+const PANELS: [(&str, Panel); 40] = [
     ("Nodes down", Problem("sum(1 - up{@})")),
     ("Partitions without a leader", Problem("max(kapu_leaderless_partitions{@})")),
     ("Partitions that lack a replica", Problem("min(kapu_degraded_partitions{@})")),
@@ -57,6 +57,7 @@ const PANELS: [(&str, Panel); 39] = [
     ("Connections and files", Lines("short", "instance", "process_open_fds{@}")),
     ("Open gRPC streams", Lines("short", "instance", "kapu_open_streams{@}")),
     ("Refused gRPC streams", Rate("ops", "instance", "kapu_refused_streams_total{@}")),
+    ("Delayed bursts of calls", Rate("ops", "instance", "kapu_delayed_bursts_total{@}")),
     ("Unread replies", Lines("bytes", "instance", "kapu_unread_bytes{@}")),
     ("Disconnects for unread replies", Rate("ops", "instance", "kapu_unread_disconnects_total{@}")),
     ("Unfinished requests", Lines("bytes", "instance", "kapu_unfinished_bytes{@}")),
