@@ -116,6 +116,7 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
             partitions,
             first_token: first_token.0,
             pause_ms: millis(pause),
+            is_rehearsal: args.rehearsal,
         });
     }
     output.print(&summary).and(Ok(Exit::Yes))

@@ -212,7 +212,7 @@ def test_a_rehearsal_has_another_name(tmp_path):
     """Symptom: a new node that searched for its cluster by name joined the rehearsal."""
     with Cluster(tmp_path, []) as cluster:
         node, file = back_up_and_lose_the_disk(cluster)
-        kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "1", "--rehearsal")
+        assert "load balancer" not in kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "1", "--rehearsal")
         cluster.heal()
         assert node.status()["cluster"] == "rehearsal"
 

@@ -29,6 +29,8 @@ pub struct NewCluster {
     pub partitions: usize,
     pub first_token: u64,
     pub pause_ms: u64,
+    #[serde(skip)]
+    pub is_rehearsal: bool,
 }
 
 impl Summary {
@@ -72,14 +74,16 @@ impl Report for Summary {
              It grants no locks in the first {} after its start, and then tokens from {} on.\n\
              If clients have seen a greater token, because the old cluster was recovered or restored after this backup, start it with --first-token.\n\
              1. Start it without --peers and --node-id: kapu serve --cluster {0} --data-dir DIR --listen CLIENT_ADDR --peer-listen PEER_ADDR\n\
-             2. Add the other nodes, each with an empty data directory: kapu serve --cluster {0} --join CLIENT_ADDR ...\n\
-             3. If a load balancer adds the header kapu-cluster, set it to {1}.\n",
+             2. Add the other nodes, each with an empty data directory: kapu serve --cluster {0} --join CLIENT_ADDR ...\n",
             new.cluster,
             new.cluster_id,
             new.partitions,
             time(new.pause_ms),
             new.first_token
         );
+        if !new.is_rehearsal {
+            text += "3. If you use a load balancer, give it the new addresses, and the new id for kapu-cluster.\n";
+        }
         if self.lease_left_ms_max > new.pause_ms {
             text += "\nWARNING: --pause is shorter than that lease, so a lock that was granted or extended after the backup may get a second holder. \
                      Start the node only when such leases have ended, or delete its files and restore with a longer --pause.\n";
