@@ -14,8 +14,9 @@ use crate::audit;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::{audit_file, stderr};
 
-/// The filter of a node if `RUST_LOG` is not set.
-pub const FILTER_NODE: &str = "warn,kapu=info";
+/// The filter of a node if `RUST_LOG` is not set. `h2` warns about each unexpected ping, so one client could fill
+/// the log.
+pub const FILTER_NODE: &str = "warn,kapu=info,h2=error";
 /// The filter of other commands if `RUST_LOG` is not set.
 pub const FILTER_QUIET: &str = "warn";
 
@@ -80,6 +81,14 @@ fn filter(directives: Option<&str>, default: &str) -> Result<Targets, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_warnings_of_h2_are_logged_only_on_request() {
+        let has_them = |directives| {
+            filter(directives, FILTER_NODE).is_ok_and(|filter| filter.would_enable("h2::proto", &tracing::Level::WARN))
+        };
+        assert!(!has_them(None) && has_them(Some("warn")));
+    }
 
     #[test]
     fn only_warnings_are_logged_by_default() {
