@@ -8,23 +8,14 @@ mod backup;
 mod decoders;
 mod security;
 
-use std::sync::Mutex;
-
 use bytes::Bytes;
 use kapu::limits;
 use kapu::wire::pb;
-use peak_alloc::PeakAlloc;
 use prost::Message as _;
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
 
 use decoders::{Decoder, decoders};
-
-#[global_allocator]
-static MEMORY: PeakAlloc = PeakAlloc;
-
-/// Memory is counted for the whole process, so only one test runs at a time.
-static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 /// An invalid input: random bytes, or damaged valid data.
 fn hostile(rng: &mut StdRng, good: &[Bytes]) -> Vec<u8> {
@@ -67,12 +58,11 @@ fn decode_within_bounds(decoder: &Decoder, bytes: &[u8]) -> bool {
     good
 }
 
-/// The result of a decoder, and its maximum memory usage.
+/// The result of a decoder, and its maximum memory usage. Only this thread counts, because other tests run beside it.
 fn measure(decode: fn(&[u8]) -> bool, bytes: &[u8]) -> (bool, usize) {
-    let before = MEMORY.current_usage();
-    MEMORY.reset_peak_usage();
-    let good = decode(bytes);
-    (good, MEMORY.peak_usage() - before)
+    let mut good = false;
+    let memory = allocation_counter::measure(|| good = decode(bytes));
+    (good, usize::try_from(memory.bytes_max).expect("a size in memory"))
 }
 
 struct ShownOnPanic<'a>(&'static str, &'a [u8]);
@@ -93,7 +83,6 @@ fn number_from_environment(name: &str, default: u64) -> u64 {
 
 #[test]
 fn hostile_bytes_neither_panic_nor_take_unbounded_memory() {
-    let _alone = ONE_AT_A_TIME.lock().unwrap();
     let cases = number_from_environment("KAPU_FUZZ_CASES", 20_000);
     let seed = number_from_environment("KAPU_FUZZ_SEED", 1);
     let only = std::env::var("KAPU_FUZZ_ONLY").unwrap_or_default();
@@ -110,7 +99,6 @@ fn hostile_bytes_neither_panic_nor_take_unbounded_memory() {
 /// Small fields that need as much memory as possible, repeated up to the maximum length, or that of a frame.
 #[test]
 fn many_small_fields_take_bounded_memory() {
-    let _alone = ONE_AT_A_TIME.lock().unwrap();
     for decoder in decoders() {
         for field in 1..=12_u8 {
             let (empty, message) = ([field << 3 | 2, 0], [field << 3 | 2, 2, 0x62, 0]);
@@ -126,7 +114,6 @@ fn many_small_fields_take_bounded_memory() {
 
 #[test]
 fn a_frame_of_tiny_entries_takes_bounded_memory() {
-    let _alone = ONE_AT_A_TIME.lock().unwrap();
     let entry = pb::Entry {
         term: 1,
         payload: Bytes::new(),
@@ -155,10 +142,18 @@ fn a_frame_of_tiny_entries_takes_bounded_memory() {
 /// Negative control: the decoder that prost generates for a frame exceeds the limit of the hand-written one.
 #[test]
 fn the_measure_sees_a_decoder_that_allocates_too_much() {
-    let _alone = ONE_AT_A_TIME.lock().unwrap();
     let bomb = [8 << 3 | 2, 0].repeat(100_000);
     let (_, taken) = measure(|bytes| pb::Frame::decode(bytes).is_ok(), &bomb);
     assert!(taken > decoders()[0].memory_allowed(&bomb), "only {taken} bytes");
+}
+
+/// Symptom: a test failed at random, with the memory of another test.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the test needs a real thread")]
+fn the_measure_ignores_other_threads() {
+    const LARGE: usize = 1 << 20;
+    let (_, taken) = measure(|_| std::thread::spawn(|| vec![0_u8; LARGE]).join().is_ok(), &[]);
+    assert!(taken < LARGE, "{taken} bytes");
 }
 
 /// Clients in other languages compute it, too.
