@@ -26,12 +26,11 @@ enum Refusal {
 }
 
 /// The reply to a call that this node must not execute. A call without the header is for any cluster.
-pub fn refusal<B>(request: &Request<B>, port: &Port) -> Option<Response<Body>> {
+pub fn refusal<B>(request: &Request<B>, port: &Port, connection: &ConnectionState) -> Option<Response<Body>> {
     // A proxy may add its own value to that of the client, in a new line or after a comma. All must match.
     let lines = request.headers().get_all(NAME).iter();
     let mut values = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
-    let refusal =
-        values.find_map(|value| check(value.trim_ascii(), port, &ConnectionState::of(request.extensions())).err())?;
+    let refusal = values.find_map(|value| check(value.trim_ascii(), port, connection).err())?;
     let path = request.uri().path();
     Some(match is_grpc(request) {
         true => refusal.into_grpc(path).into_http(),

@@ -174,11 +174,10 @@ impl Port {
         }
     }
 
-    fn authenticate(&self, request: &Request<Body>) -> Result<Principal, Denied> {
+    fn authenticate(&self, request: &Request<Body>, connection: &ConnectionState) -> Result<Principal, Denied> {
         if self.is_for_peers {
             return Ok(Principal::Peer);
         }
-        let connection = ConnectionState::of(request.extensions());
         if self.has_tls() && !connection.has_tls() {
             let advice = "the node requires TLS; use https, `kapu --tls-dir` or `Client::connect_with`";
             return Err(Denied::Unauthenticated(advice.to_owned()));
@@ -205,7 +204,7 @@ impl Port {
         connection: &ConnectionState,
         kind: CallKind,
     ) -> Result<Option<OpenStream>, Box<Response<Body>>> {
-        if let Some(refusal) = cluster_header::refusal(request, self) {
+        if let Some(refusal) = cluster_header::refusal(request, self, connection) {
             return Err(refusal.into());
         }
         let counted = match kind {
@@ -216,13 +215,13 @@ impl Port {
     }
 
     /// The reply to an unknown client. It is the same for all paths, except for open probes.
-    fn refuse(&self, request: &Request<Body>, denied: Denied) -> Response<Body> {
-        ConnectionState::of(request.extensions()).count_refusal();
+    fn refuse(&self, request: &Request<Body>, connection: &ConnectionState, denied: Denied) -> Response<Body> {
+        connection.count_refusal();
         if self.options.open_probes
             && let Some(status) = health::probe(request.uri().path(), &*self.backend)
         {
             // A load balancer without credentials must also detect a node of another cluster.
-            let status = cluster_header::refusal(request, self).map_or(status, |refusal| refusal.status());
+            let status = cluster_header::refusal(request, self, connection).map_or(status, |refusal| refusal.status());
             return status.into_response().map(Body::new);
         }
         self.refusals
@@ -232,7 +231,7 @@ impl Port {
             false => {
                 let mut response = rest::Problem::from(denied).into_response();
                 // A browser then asks its user for the token. It must not send that without TLS.
-                if ConnectionState::of(request.extensions()).has_tls() {
+                if connection.has_tls() {
                     let challenge = HeaderValue::from_static("Basic realm=\"kapu\"");
                     response.headers_mut().append(WWW_AUTHENTICATE, challenge);
                 }
@@ -269,10 +268,10 @@ impl Service<Request<Body>> for Guarded {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let connection = ConnectionState::of(request.extensions());
         let kind = CallKind::of(request.uri().path());
-        let principal = match self.port.authenticate(&request) {
+        let principal = match self.port.authenticate(&request, &connection) {
             Ok(principal) => principal,
             Err(denied) => {
-                let refusal = self.port.refuse(&request, denied);
+                let refusal = self.port.refuse(&request, &connection, denied);
                 // This drop discards the body in a task, and marks the connection for closing. HTTP/2 needs neither.
                 if is_http1(request.version()) {
                     drop(RequestBody::wrap(request, &self.port, kind));
