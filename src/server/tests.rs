@@ -89,6 +89,7 @@ async fn other_tasks_run_between_two_batches_of_new_connections() {
         .unwrap();
     let mut connections = accepted_by(listener, Bounds::for_clients(count, &Security::default()));
     connections.recv().await.unwrap();
+    assert!(!connections.is_empty(), "a batch of one");
     assert_eq!(1 + connections.len(), limits::ACCEPT_BATCH);
 }
 
