@@ -22,7 +22,8 @@ const LOAD_PERIODS: u64 = 8;
 pub struct Directory {
     own: NodeId,
     state: Mutex<State>,
-    new_leaders: watch::Sender<()>,
+    /// By partition, because each forwarded request waits for a new leader of its own.
+    new_leaders: Vec<watch::Sender<()>>,
     election_ticks: u64,
     tick: Duration,
     replace_after: Duration,
@@ -71,7 +72,7 @@ impl Directory {
         Self {
             own: config.node_id,
             state: state.into(),
-            new_leaders: watch::Sender::new(()),
+            new_leaders: (0..=config.partitions).map(|_| watch::Sender::new(())).collect(),
             election_ticks: config.election_ticks.into(),
             tick: config.tick,
             replace_after: config.replace_after,
@@ -108,7 +109,7 @@ impl Directory {
     /// Records a heartbeat. For one of this node, `is_impaired` must say only whether the disk hangs.
     pub fn record(&self, from: NodeId, led: &[Leadership], is_impaired: bool) {
         let mut state = self.lock();
-        let (tick, mut has_news) = (state.tick, false);
+        let tick = state.tick;
         if let Some(member) = state.members.get_mut(&from) {
             member.heard_at = tick;
             if is_impaired {
@@ -133,11 +134,10 @@ impl Directory {
             if claim.said.commit.term == said.commit.term && tick < claim.until {
                 claim.requests += said.requests.saturating_sub(claim.said.requests).min(u32::MAX.into());
             } else {
-                has_news = true;
+                self.new_leaders[said.partition.0 as usize].send_replace(());
             }
             (claim.leader, claim.said, claim.until) = (from, said, tick + self.election_ticks);
         }
-        self.new_leaders.send_if_modified(|()| has_news);
     }
 
     /// The leader of a partition, with its term.
@@ -147,9 +147,9 @@ impl Directory {
         (state.tick < claim.until).then_some((claim.leader, claim.said.commit.term))
     }
 
-    /// Notifies when any partition has a new leader.
-    pub fn new_leaders(&self) -> watch::Receiver<()> {
-        self.new_leaders.subscribe()
+    /// Notifies when the partition has a new leader. `None` if the partition does not exist.
+    pub fn new_leaders(&self, partition: PartitionId) -> Option<watch::Receiver<()>> {
+        self.new_leaders.get(partition.0 as usize).map(watch::Sender::subscribe)
     }
 
     /// By partition: its leader, if it has one, and what that has reported.
@@ -259,6 +259,15 @@ mod tests {
         assert_eq!(directory.leader(PartitionId(0)), Some((NodeId(2), Term(5))));
         (0..ELECTION_TICKS).for_each(|_| directory.tick());
         assert_eq!(directory.leader(PartitionId(0)), None);
+    }
+
+    /// Symptom: each move of a leader woke 64,000 requests for another partition, and stopped the node for 0.5 s.
+    #[test]
+    fn a_new_leader_wakes_only_those_who_wait_for_its_partition() {
+        let directory = Directory::new(&NodeConfig::newcomer(NodeId(3), "a:1"));
+        let waiting = [0, 1].map(|partition| directory.new_leaders(PartitionId(partition)).unwrap());
+        directory.record(NodeId(1), &said(1, 0), false);
+        assert_eq!(waiting.map(|news| news.has_changed().unwrap()), [true, false]);
     }
 
     #[test]

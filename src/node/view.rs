@@ -88,7 +88,7 @@ impl NodeHandle {
         is_wanted: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
         let mut own = self.0.partitions.get(partition.0 as usize)?.leader.clone();
-        let mut others = self.0.directory.new_leaders();
+        let mut others = self.0.directory.new_leaders(partition)?;
         loop {
             if let Some(leader) = self.leader(partition).filter(|leader| is_wanted(*leader)) {
                 return Some(leader);
