@@ -9,11 +9,12 @@
 //! Requests that wait for locks or events do not count as in progress: otherwise they could block the request that
 //! frees the lock. They have a limit of their own, above which they are refused.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
+use tokio::task::coop;
 use tokio_stream::Stream;
 use tonic::{Status, Streaming};
 
@@ -187,6 +188,15 @@ impl Pipeline {
         }
     }
 
+    /// tokio lets a task receive 128 messages, and then runs all other tasks. The stream of another node is exempt,
+    /// because it serves many clients. Otherwise they would get 128 replies while the local clients get thousands.
+    fn poll_reply(&mut self, context: &mut Context<'_>) -> Poll<Option<QueuedReply>> {
+        match self.entrance.is_peer() {
+            true => pin!(coop::unconstrained(self.ready.recv())).poll(context),
+            false => self.ready.poll_recv(context),
+        }
+    }
+
     /// How long the stream of another node has been open (see `client/grpc/stream_time.rs`). Zero for a client.
     fn stream_time_ms(&self) -> u64 {
         self.peer_since
@@ -237,7 +247,7 @@ impl Stream for Pipeline {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.read_requests(context);
-        if let Poll::Ready(Some(QueuedReply { mut reply, kind, .. })) = self.ready.poll_recv(context) {
+        if let Poll::Ready(Some(QueuedReply { mut reply, kind, .. })) = self.poll_reply(context) {
             reply.stream_time_ms = self.stream_time_ms();
             self.open.remove(kind);
             return Poll::Ready(Some(Ok(reply)));

@@ -1,5 +1,10 @@
 //! Tests of pipelines: replies in any order, limits, and invalid requests that do not affect others.
 
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use http_body_util::{BodyExt as _, Full};
+use prost::Message as _;
+
 use super::*;
 
 #[tokio::test]
@@ -206,4 +211,38 @@ async fn a_cluster_that_was_taken_without_the_map_is_checked_again() {
         reply = line.reply() => assert_eq!(reply, (2, Err(RequestError::OtherCluster(ClusterId(5))))),
         _ = served.next() => panic!("a request for another cluster was taken"),
     }
+}
+
+/// Symptom: a busy leader answered 20,000 calls a second of its own clients, and 2,500 of each follower.
+#[tokio::test]
+async fn a_peer_gets_all_its_replies_in_one_round_of_the_scheduler() {
+    const COUNT: u64 = 500;
+    let framed = |message: Vec<u8>| [&[0, 0, 0, 0, u8::try_from(message.len()).unwrap()], &message[..]].concat();
+    // Requests without an operation are refused at once.
+    let requests = (1..=COUNT).flat_map(|id| {
+        framed(
+            pb::PipelineRequest {
+                id,
+                ..Default::default()
+            }
+            .encode_to_vec(),
+        )
+    });
+    let body = Body::new(Full::<Bytes>::from(Vec::from_iter(requests)));
+    let (backend, (_stop, running)) = (Arc::new(Double::unused()), watch::channel(()));
+    let port = Port::for_clients(
+        backend.clone(),
+        Security::default(),
+        options(),
+        &Semaphore::new(0).into(),
+        running,
+    );
+    let port = port.for_peers(backend).guard(forwarded_routes());
+    let response = send(&port, &ConnectionState::default(), PIPELINE, body).await;
+    let replies = response
+        .into_body()
+        .collect()
+        .now_or_never()
+        .expect("all replies are ready");
+    assert!(replies.unwrap().to_bytes().len() as u64 > 5 * COUNT);
 }
