@@ -12,10 +12,14 @@ pub const STREAMS_MAX_DEFAULT: usize = 64 * 1024;
 /// Each connection may have this many gRPC streams, even if the node then exceeds `--streams-max`.
 pub const CONNECTION_STREAMS_RESERVED: usize = 8;
 /// The limit for queued calls: calls of clients whose task has not run yet. Above it, further bursts of calls wait.
-/// A turn empties the socket, so each thread can exceed the limit by [`CONNECTION_STREAMS_MAX`].
+/// A turn empties the socket, so each thread and the oldest burst can exceed the limit by [`CONNECTION_STREAMS_MAX`].
 pub const QUEUED_CALLS_MAX: usize = 1024;
 /// Each connection may queue this many calls without waiting. They do not count towards [`QUEUED_CALLS_MAX`].
 pub const QUEUED_CALLS_RESERVED: usize = 8;
+/// Waiting bursts take a break of this many rounds of the scheduler for each [`QUEUED_CALLS_MAX`] calls.
+pub const BREAK_ROUNDS: usize = 32;
+/// After this time, the rest of these rounds is skipped. So other tasks cannot starve the bursts.
+pub const BREAK_TIME_MAX: Duration = Duration::from_millis(100);
 /// A node logs a warning if a burst of calls has waited for this time.
 pub const BURST_WAIT_WARNING: Duration = Duration::from_secs(1);
 /// How long a connection with a burst, or of a stranger, stops reading so that queued calls can run. After a mere
