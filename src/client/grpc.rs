@@ -11,6 +11,7 @@ mod pipeline;
 mod stream_time;
 #[cfg(test)]
 mod tests;
+mod window;
 
 use std::collections::BTreeMap;
 use std::fmt;

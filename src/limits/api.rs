@@ -47,8 +47,11 @@ pub const PIPELINE_WAITERS_MAX: usize = 16 * 1024;
 /// The maximum number of forced releases that a client has not read in one pipeline. It is not told of further ones.
 pub const PIPELINE_NOTICES_MAX: usize = 256;
 /// The maximum number of requests in progress that a node may forward: all except those in pipelines without `forward`.
-/// It applies separately to waiters, watches and other requests. Above it, they are refused as overloaded.
+/// It applies separately to waiters, watches, renewals and other requests. Above it, they are refused as overloaded.
 pub const FORWARDED_REQUESTS_MAX: usize = 64 * 1024;
+/// The maximum number of requests without a reply that a node has forwarded to one leader. Further ones wait at the
+/// node. Renewals, waiters and watches do not count. The rest of the leader's pipeline is left for renewals.
+pub const FORWARD_WINDOW_REQUESTS: usize = PIPELINE_REQUESTS_MAX / 4 * 3;
 /// The maximum number of places in lines that a node keeps for clients of REST and etcd, including those that it has
 /// yet to give up. Above it, requests that wait are refused as overloaded. All of them fit into the pipeline to a
 /// leader.

@@ -2,6 +2,7 @@
 
 use crate::types::{
     AcquisitionId, ClusterId, FencingToken, Identity, Info, Owner, PartitionId, Permits, Resource, Revision,
+    SESSION_PREFIX,
 };
 
 /// Which hold of an owner a request refers to.
@@ -289,6 +290,16 @@ impl RequestKind {
 }
 
 impl Request {
+    /// Whether it keeps leases alive. A keep-alive of etcd must also read the sessions of its lease.
+    pub(crate) fn is_renewal(&self) -> bool {
+        match self {
+            Self::Command(Command::KeepAlive { .. } | Command::Extend { is_final: false, .. }) => true,
+            Self::Query(Query::Get { resource }) => resource.as_str().starts_with(SESSION_PREFIX),
+            Self::Query(Query::List { range, .. }) => range.prefix.starts_with(SESSION_PREFIX),
+            Self::Command(_) | Self::Watch(_) => false,
+        }
+    }
+
     /// The same request, sent by `identity`.
     #[must_use]
     #[inline]

@@ -66,6 +66,8 @@ struct Inner {
     in_flight: Semaphore,
     waiting: Semaphore,
     watching: Semaphore,
+    /// Also separate, so that a flood of other requests does not end leases.
+    renewing: Semaphore,
     /// The nodes to which the last attempt could not connect, with the time of that failure.
     unreachable: Mutex<BTreeMap<NodeId, Duration>>,
     cannot_forward: RareWarning,
@@ -83,6 +85,7 @@ impl Forwarder {
             in_flight: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
             waiting: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
             watching: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
+            renewing: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
             unreachable: Mutex::default(),
             cannot_forward: RareWarning::default(),
         }))
@@ -149,6 +152,7 @@ impl Forwarder {
                 (&self.0.waiting, "the number of waiters at this node")
             }
             Request::Watch(_) => (&self.0.watching, "the number of watched partitions at this node"),
+            _ if request.is_renewal() => (&self.0.renewing, "the number of renewals at this node"),
             _ => (&self.0.in_flight, "the number of requests at this node"),
         };
         let limit = limits::FORWARDED_REQUESTS_MAX;

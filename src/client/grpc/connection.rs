@@ -260,7 +260,7 @@ impl Connection {
         let client = LockServiceClient::with_origin(channel.clone(), self.target.origin());
         let mut client = client.max_decoding_message_size(limits::REPLY_BYTES_MAX);
         let calls = Arc::new(Calls::default());
-        let outgoing = Outgoing::new(requests, Arc::clone(&calls), Arc::clone(&self.clock));
+        let outgoing = Outgoing::new(requests, Arc::clone(&calls), Arc::clone(&self.clock), self.target);
         let replies = client.pipeline(outgoing).await?.into_inner();
         if self.target == Target::PeerPort {
             calls.begin_stream_time(self.clock.now_with_suspend());

@@ -6,11 +6,14 @@
 //! The transport takes requests out of the queue as fast as the node reads them. If a call gives up while its request
 //! is still in the queue, the request is dropped, and the call knows that it was never sent.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
@@ -18,8 +21,9 @@ use tokio::task::coop;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 
-use super::Listeners;
 use super::stream_time::StreamTime;
+use super::window::Window;
+use super::{Listeners, Target};
 use crate::client::CallOptions;
 use crate::clock::Clock;
 use crate::error::RequestError;
@@ -43,12 +47,12 @@ pub type Place = mpsc::OwnedPermit<Queued>;
 
 /// A request in the send queue.
 pub struct Queued {
-    id: u64,
-    options: CallOptions,
-    request: Request,
-    trace: Option<Trace>,
+    pub id: u64,
+    pub options: CallOptions,
+    pub request: Request,
+    pub trace: Option<Trace>,
     /// The timeout of the call.
-    deadline: Duration,
+    pub deadline: Duration,
 }
 
 /// The stream of requests that the transport reads.
@@ -56,6 +60,7 @@ pub struct Outgoing {
     queue: mpsc::Receiver<Queued>,
     calls: Arc<Calls>,
     clock: Arc<dyn Clock>,
+    target: Target,
 }
 
 /// Whether a request was sent.
@@ -81,6 +86,17 @@ struct Waiting {
     broken: Option<String>,
     /// `None` unless the stream carries forwarded requests.
     stream_time: Option<StreamTime>,
+    /// Empty unless the stream carries forwarded requests.
+    window: Window,
+    /// Wakes [`Outgoing`] when the window has room again.
+    outgoing: Option<Waker>,
+}
+
+impl Waiting {
+    fn remove(&mut self, id: u64) -> Option<Waiter> {
+        self.window.cancel(id);
+        self.answers.remove(&id)
+    }
 }
 
 /// The client counts the ids itself, so they need no keyed hash. That took 4 % of its instructions.
@@ -180,7 +196,7 @@ impl Call {
 
     /// Stops waiting. Returns whether the request was sent; if not, it never will be.
     pub fn give_up(self) -> Sent {
-        let waiter = self.calls.lock().answers.remove(&self.id);
+        let waiter = self.calls.lock().remove(self.id);
         // After the stream has broken, it is not known any more which requests were sent.
         waiter.map_or(Sent::Yes, |waiter| waiter.sent)
     }
@@ -189,15 +205,52 @@ impl Call {
 impl Drop for Call {
     fn drop(&mut self) {
         if !self.answer.is_terminated() {
-            self.calls.lock().answers.remove(&self.id);
+            self.calls.lock().remove(self.id);
         }
     }
 }
 
 impl Outgoing {
     /// Reads requests from `queue`, for the calls that wait in `calls`.
-    pub fn new(queue: mpsc::Receiver<Queued>, calls: Arc<Calls>, clock: Arc<dyn Clock>) -> Self {
-        Self { queue, calls, clock }
+    pub fn new(queue: mpsc::Receiver<Queued>, calls: Arc<Calls>, clock: Arc<dyn Clock>, target: Target) -> Self {
+        Self {
+            queue,
+            calls,
+            clock,
+            target,
+        }
+    }
+
+    /// The next request that the window lets through.
+    fn poll_window(&mut self, context: &mut Context<'_>) -> Poll<Option<pb::PipelineRequest>> {
+        let (now, mut waiting) = (self.clock.now(), self.calls.lock());
+        let mut next = waiting.window.release(now);
+        while next.is_none() {
+            // Without the budget of tokio, because a renewal may be behind thousands of requests.
+            match pin!(coop::unconstrained(self.queue.recv())).poll(context) {
+                Poll::Ready(Some(new)) if waiting.answers.contains_key(&new.id) => {
+                    next = waiting.window.offer(new, now)
+                }
+                Poll::Ready(Some(_given_up)) => {}
+                Poll::Ready(None) => break,
+                Poll::Pending => {
+                    waiting.outgoing = Some(context.waker().clone());
+                    return Poll::Pending;
+                }
+            }
+        }
+        Poll::Ready(next.map(|next| {
+            self.send(next, waiting)
+                .expect("the window has only requests of waiting calls")
+        }))
+    }
+
+    /// Marks a request as sent, and encodes it. `None` if its call has given up; then it must not be sent.
+    fn send(&self, next: Queued, mut waiting: MutexGuard<'_, Waiting>) -> Option<pb::PipelineRequest> {
+        waiting.answers.get_mut(&next.id)?.sent = Sent::Yes;
+        let stream_time = waiting.stream_time;
+        drop(waiting);
+        Some(self.encode(next, stream_time))
     }
 
     fn encode(&self, next: Queued, stream_time: Option<StreamTime>) -> pb::PipelineRequest {
@@ -222,20 +275,15 @@ impl Stream for Outgoing {
     type Item = pb::PipelineRequest;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        loop {
-            let Some(next) = ready!(self.queue.poll_recv(context)) else {
-                return Poll::Ready(None);
-            };
-            let mut waiting = self.calls.lock();
-            // If the call has given up, its request must not be sent.
-            let Some(waiter) = waiting.answers.get_mut(&next.id) else {
-                continue;
-            };
-            waiter.sent = Sent::Yes;
-            let stream_time = waiting.stream_time;
-            drop(waiting);
-            return Poll::Ready(Some(self.encode(next, stream_time)));
+        if self.target == Target::PeerPort {
+            return self.poll_window(context);
         }
+        while let Some(next) = ready!(self.queue.poll_recv(context)) {
+            if let Some(request) = self.send(next, self.calls.lock()) {
+                return Poll::Ready(Some(request));
+            }
+        }
+        Poll::Ready(None)
     }
 }
 
@@ -299,7 +347,12 @@ impl Calls {
         let answer = answer.map_err(|error| error.to_string());
         let mut waiting = self.lock();
         waiting.stream_time = reading.or(waiting.stream_time);
-        let waiter = waiting.answers.remove(&id);
+        let waiter = waiting.remove(id);
+        if waiting.window.answered(id)
+            && let Some(outgoing) = waiting.outgoing.take()
+        {
+            outgoing.wake();
+        }
         drop(waiting);
         if let Some(waiter) = waiter {
             // The send fails if the call gives up at the same moment.
@@ -312,6 +365,7 @@ impl Calls {
         let mut waiting = self.lock();
         waiting.broken = Some(reason);
         waiting.answers = HashMap::default();
+        waiting.window = Window::default();
     }
 
     fn reason(&self) -> String {
@@ -321,75 +375,5 @@ impl Calls {
 
     fn lock(&self) -> MutexGuard<'_, Waiting> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::pin::pin;
-
-    use super::*;
-    use crate::clock::SystemClock;
-    use crate::lock::Query;
-    use crate::types::Resource;
-
-    fn queued(call: &Call) -> Queued {
-        let resource = Resource::new("a").unwrap();
-        Queued {
-            id: call.id,
-            options: CallOptions::default(),
-            trace: None,
-            request: Request::Query(Query::Get { resource }),
-            deadline: Duration::MAX,
-        }
-    }
-
-    /// Symptom: a client with thousands of requests in progress treated an overloaded leader as dead, and the leader
-    /// executed requests whose callers were gone.
-    /// Cause: a request that was still in the client's queue at its timeout was sent anyway, and counted as lost.
-    #[tokio::test]
-    async fn a_request_whose_call_gave_up_in_the_queue_is_never_sent() {
-        let calls = Arc::<Calls>::default();
-        let (queue, requests) = mpsc::channel(3);
-        let mut outgoing = Outgoing::new(requests, Arc::clone(&calls), Arc::new(SystemClock));
-        let [first, second, third] = [(); 3].map(|()| Calls::register(&calls).unwrap());
-        for call in [&first, &second, &third] {
-            queue.try_send(queued(call)).ok().unwrap();
-        }
-        let (second_id, third_id) = (second.id, third.id);
-        assert_eq!(first.give_up(), Sent::No);
-        assert_eq!(outgoing.next().await.unwrap().id, second_id);
-        assert_eq!(second.give_up(), Sent::Yes);
-        assert_eq!(outgoing.next().await.unwrap().id, third_id);
-    }
-
-    /// Replies that never make their reader wait, like those in the buffer of a connection. `tokio_stream::iter` would
-    /// yield by itself.
-    struct Buffered(std::vec::IntoIter<pb::PipelineReply>);
-
-    impl Stream for Buffered {
-        type Item = Result<pb::PipelineReply, Status>;
-
-        fn poll_next(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-            Poll::Ready(self.0.next().map(Ok))
-        }
-    }
-
-    /// Symptom: with 1,024 workers, the client and the leader took turns, and each was idle while the other worked.
-    #[tokio::test]
-    async fn the_first_caller_continues_before_all_buffered_replies_are_read() {
-        let calls = Arc::<Calls>::default();
-        let mut waiting: Vec<_> = (0..1024).map(|_| Calls::register(&calls).unwrap()).collect();
-        let reply = |call: &Call| wire::encode_reply(call.id, &Ok(Outcome::Unlocked));
-        let replies: Vec<_> = waiting.iter().map(reply).collect();
-        let reader = Arc::clone(&calls).read(Buffered(replies.into_iter()), Arc::default(), Arc::new(SystemClock));
-        let mut reader = pin!(reader);
-        tokio::select! {
-            biased;
-            answer = waiting[0].answer() => assert_eq!(answer, Ok(Ok(Outcome::Unlocked))),
-            () = &mut reader => panic!("all replies were read at once"),
-        }
-        reader.await;
-        assert_eq!(waiting[1023].answer().await, Ok(Ok(Outcome::Unlocked)));
     }
 }

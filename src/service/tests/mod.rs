@@ -343,3 +343,36 @@ async fn watchers_at_their_limit_do_not_block_other_requests() {
     );
     node.stop().await;
 }
+
+/// Symptom: a flood of reads used up the limit of a follower, which then refused renewals.
+#[tokio::test]
+async fn other_requests_at_their_limit_do_not_block_renewals() {
+    use futures_util::FutureExt;
+    let (node, locks) = start_one_of(1, FencingToken(1)).await;
+    locks.node().wait_for_leader(PartitionId(0)).await.unwrap();
+    let (forwarder, mut reads) = (forwarder(locks.clone()), Vec::new());
+    for _ in 0..crate::limits::FORWARDED_REQUESTS_MAX {
+        let mut read = Box::pin(forwarder.request(get(), Duration::MAX));
+        assert_eq!((&mut read).now_or_never(), None);
+        reads.push(read);
+        if reads.len() % 1000 == 0 {
+            locks.request(get()).await.unwrap();
+        }
+    }
+    assert!(matches!(
+        forwarder.request(get(), Duration::MAX).await,
+        Err(RequestError::Overloaded(_))
+    ));
+    let renewal = Command::Extend {
+        resource: Resource::new("name").unwrap(),
+        owner: Owner::new("a".as_bytes()).unwrap(),
+        ttl_ms: 5_000,
+        hold: HoldId::Any,
+        is_final: false,
+    };
+    assert_eq!(
+        forwarder.request(Request::Command(renewal), Duration::MAX).await,
+        Ok(Outcome::LockDoesNotExist)
+    );
+    node.stop().await;
+}

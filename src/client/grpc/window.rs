@@ -1,0 +1,249 @@
+//! Limits the requests that a node has forwarded to a leader, so that a flood does not delay renewals.
+//!
+//! In a stream, no request can pass another. So at [`FORWARD_WINDOW_REQUESTS`] without a reply, further requests are
+//! *held back* here, in their order. Urgent ones pass them, but never a command of the same owner for the same lock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::pipeline::Queued;
+use crate::limits::FORWARD_WINDOW_REQUESTS;
+use crate::lock::{Acquire, Command, Request};
+use crate::types::{Owner, Resource};
+use crate::wire::timeout_for_node;
+
+#[derive(Default)]
+pub struct Window {
+    /// The ids of the requests that count. They stay if their calls give up, because the leader still has them.
+    unanswered: BTreeSet<u64>,
+    /// By id, which is the order of the calls. Each has the time until which it may be sent.
+    held_back: BTreeMap<u64, (Queued, Duration)>,
+    /// The commands in `held_back` that are not urgent, with their ids.
+    by_owner: BTreeSet<((Resource, Owner), u64)>,
+}
+
+impl Window {
+    /// Returns the request if it may be sent now. Otherwise holds it back.
+    pub fn offer(&mut self, next: Queued, now: Duration) -> Option<Queued> {
+        let may_go = match is_urgent(&next.request) {
+            true => !self.has_command_of_same_owner(&next.request),
+            false => self.held_back.is_empty() && self.has_room(),
+        };
+        if may_go {
+            return Some(self.count(next));
+        }
+        if let Some(key) = lock_and_owner(&next.request).filter(|_| !is_urgent(&next.request)) {
+            self.by_owner.insert((key, next.id));
+        }
+        // Otherwise, in a long overload, each request would be sent just before its timeout, with an unknown result.
+        let until = now.saturating_add(timeout_for_node(next.deadline.saturating_sub(now)));
+        self.held_back.insert(next.id, (next, until));
+        None
+    }
+
+    /// The oldest request that is held back, if there is room. Drops late ones; their calls end at their timeout.
+    pub fn release(&mut self, now: Duration) -> Option<Queued> {
+        while self.has_room() {
+            let (next, until) = self.remove(*self.held_back.keys().next()?)?;
+            if now <= until {
+                return Some(self.count(next));
+            }
+        }
+        None
+    }
+
+    /// Records a reply. Returns whether a request can now be released.
+    pub fn answered(&mut self, id: u64) -> bool {
+        self.unanswered.remove(&id) && !self.held_back.is_empty()
+    }
+
+    /// Drops the request of a call that has given up, unless it was sent.
+    pub fn cancel(&mut self, id: u64) {
+        self.remove(id);
+    }
+
+    fn remove(&mut self, id: u64) -> Option<(Queued, Duration)> {
+        let (next, until) = self.held_back.remove(&id)?;
+        if let Some(key) = lock_and_owner(&next.request) {
+            self.by_owner.remove(&(key, id));
+        }
+        Some((next, until))
+    }
+
+    fn has_room(&self) -> bool {
+        self.unanswered.len() < FORWARD_WINDOW_REQUESTS
+    }
+
+    fn has_command_of_same_owner(&self, request: &Request) -> bool {
+        lock_and_owner(request)
+            .is_some_and(|key| self.by_owner.range((key.clone(), 0)..=(key, u64::MAX)).next().is_some())
+    }
+
+    /// Waiters do not count. They could block the unlock for which they wait.
+    fn count(&mut self, next: Queued) -> Queued {
+        let is_waiter = matches!(&next.request, Request::Command(Command::Lock(wanted)) if wanted.waits);
+        if !is_waiter && !is_urgent(&next.request) {
+            self.unanswered.insert(next.id);
+        }
+        next
+    }
+}
+
+/// A late watch misses events. Nobody repeats a `Leave` that was dropped.
+fn is_urgent(request: &Request) -> bool {
+    request.is_renewal() || matches!(request, Request::Watch(_) | Request::Command(Command::Leave { .. }))
+}
+
+fn lock_and_owner(request: &Request) -> Option<(Resource, Owner)> {
+    let Request::Command(command) = request else {
+        return None;
+    };
+    match command {
+        Command::Lock(Acquire { resource, owner, .. })
+        | Command::Extend { resource, owner, .. }
+        | Command::Unlock { resource, owner, .. }
+        | Command::Leave { resource, owner, .. }
+        | Command::SetInfo { resource, owner, .. } => Some((resource.clone(), owner.clone())),
+        Command::KeepAlive { .. } | Command::ForceRelease { .. } => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::CallOptions;
+    use crate::lock::{HoldId, ListRange, Query, WatchRequest};
+    use crate::types::{AcquisitionId, FencingToken, Identity, PartitionId};
+
+    const START: Duration = Duration::ZERO;
+    const TIMEOUT: Duration = Duration::from_secs(8);
+    /// The first id after those that fill the window.
+    const NEXT: u64 = FORWARD_WINDOW_REQUESTS as u64;
+
+    fn wanted(owner: &str) -> Acquire {
+        Acquire::new(
+            Resource::new("name").unwrap(),
+            Owner::new(owner.as_bytes()).unwrap(),
+            5_000,
+            AcquisitionId::default(),
+        )
+    }
+
+    fn extend(owner: &str, is_final: bool) -> Request {
+        let Acquire {
+            resource,
+            owner,
+            ttl_ms,
+            ..
+        } = wanted(owner);
+        Request::Command(Command::Extend {
+            resource,
+            owner,
+            ttl_ms,
+            hold: HoldId::Any,
+            is_final,
+        })
+    }
+
+    fn get(name: &str) -> Request {
+        Request::Query(Query::Get {
+            resource: Resource::new(name).unwrap(),
+        })
+    }
+
+    fn goes(window: &mut Window, id: u64, request: Request) -> bool {
+        let next = Queued {
+            id,
+            options: CallOptions::default(),
+            request,
+            trace: None,
+            deadline: TIMEOUT,
+        };
+        window.offer(next, START).is_some()
+    }
+
+    fn full() -> Window {
+        let mut window = Window::default();
+        assert!((0..NEXT).all(|id| goes(&mut window, id, get("name"))));
+        window
+    }
+
+    fn released(window: &mut Window, now: Duration) -> Vec<u64> {
+        std::iter::from_fn(|| window.release(now)).map(|next| next.id).collect()
+    }
+
+    /// Symptom: at a follower with 40,000 calls in progress, a renewal took 12 s.
+    #[test]
+    fn urgent_requests_pass_the_others_and_do_not_count() {
+        let (mut window, partition) = (full(), PartitionId(0));
+        assert!(!goes(&mut window, NEXT, wanted("other").into()));
+        let range = ListRange {
+            prefix: ".session/0/a/".to_owned(),
+            ..ListRange::default()
+        };
+        let urgent = [
+            extend("a", false),
+            Request::Command(Command::KeepAlive {
+                holds: vec![(wanted("a").resource, FencingToken(1))],
+                ttl_ms: 5_000,
+                by: Identity::default(),
+            }),
+            get(".session/0/a"),
+            Request::Query(Query::List { partition, range }),
+            Request::Command(wanted("a").leave()),
+            Request::Watch(WatchRequest {
+                partition,
+                prefix: String::new(),
+                after: None,
+            }),
+        ];
+        for (id, request) in (NEXT + 1..).zip(urgent) {
+            assert!(goes(&mut window, id, request.clone()), "{request:?}");
+        }
+        assert!(window.answered(0));
+        assert_eq!(released(&mut window, START), [NEXT]);
+    }
+
+    /// Symptom: a client was told that its lease was extended, and then its earlier final extend shortened it.
+    #[test]
+    fn a_renewal_waits_for_the_commands_of_its_owner_but_not_for_its_renewals() {
+        for earlier in [wanted("a").into(), extend("a", true)] {
+            let mut window = full();
+            assert!(!goes(&mut window, NEXT, earlier));
+            assert!(!goes(&mut window, NEXT + 1, extend("a", false)));
+            window.answered(0);
+            assert_eq!(released(&mut window, START), [NEXT]);
+            assert!(goes(&mut window, NEXT + 2, extend("a", false)));
+        }
+    }
+
+    /// Symptom: a lock request passed the earlier unlock of its owner, which then freed the new hold.
+    #[test]
+    fn other_requests_keep_their_order_and_a_waiter_does_not_count() {
+        let mut window = full();
+        assert!(!goes(
+            &mut window,
+            NEXT,
+            Acquire {
+                waits: true,
+                ..wanted("a")
+            }
+            .into()
+        ));
+        window.answered(0);
+        assert!(!goes(&mut window, NEXT + 1, wanted("b").into()));
+        assert!(!goes(&mut window, NEXT + 2, get("name")));
+        assert_eq!(released(&mut window, START), [NEXT, NEXT + 1]);
+    }
+
+    #[test]
+    fn a_request_is_not_sent_in_the_last_quarter_of_its_time() {
+        for (waited_ms, count) in [(6_000, 1), (6_001, 0)] {
+            let mut window = full();
+            assert!(!goes(&mut window, NEXT, wanted("a").into()));
+            window.answered(0);
+            assert_eq!(released(&mut window, Duration::from_millis(waited_ms)).len(), count);
+            assert!(window.held_back.is_empty() && window.by_owner.is_empty());
+        }
+    }
+}
