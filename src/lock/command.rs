@@ -290,13 +290,15 @@ impl RequestKind {
 }
 
 impl Request {
-    /// Whether it keeps leases alive. A keep-alive of etcd must also read the sessions of its lease.
-    pub(crate) fn is_renewal(&self) -> bool {
+    /// Whether a lease may end if this request is late. That includes all requests for sessions, from any client: a
+    /// keep-alive of etcd reads them, and may have to create one.
+    pub(crate) fn is_needed_for_renewal(&self) -> bool {
         match self {
             Self::Command(Command::KeepAlive { .. } | Command::Extend { is_final: false, .. }) => true,
-            Self::Query(Query::Get { resource }) => resource.as_str().starts_with(SESSION_PREFIX),
             Self::Query(Query::List { range, .. }) => range.prefix.starts_with(SESSION_PREFIX),
-            Self::Command(_) | Self::Watch(_) => false,
+            _ => self
+                .resource()
+                .is_some_and(|name| name.as_str().starts_with(SESSION_PREFIX)),
         }
     }
 

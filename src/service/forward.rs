@@ -152,7 +152,7 @@ impl Forwarder {
                 (&self.0.waiting, "the number of waiters at this node")
             }
             Request::Watch(_) => (&self.0.watching, "the number of watched partitions at this node"),
-            _ if request.is_renewal() => (&self.0.renewing, "the number of renewals at this node"),
+            _ if request.is_needed_for_renewal() => (&self.0.renewing, "the number of renewals at this node"),
             _ => (&self.0.in_flight, "the number of requests at this node"),
         };
         let limit = limits::FORWARDED_REQUESTS_MAX;

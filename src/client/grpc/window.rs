@@ -91,7 +91,7 @@ impl Window {
 
 /// A late watch misses events. Nobody repeats a `Leave` that was dropped.
 fn is_urgent(request: &Request) -> bool {
-    request.is_renewal() || matches!(request, Request::Watch(_) | Request::Command(Command::Leave { .. }))
+    request.is_needed_for_renewal() || matches!(request, Request::Watch(_) | Request::Command(Command::Leave { .. }))
 }
 
 fn lock_and_owner(request: &Request) -> Option<(Resource, Owner)> {
@@ -189,6 +189,11 @@ mod tests {
                 by: Identity::default(),
             }),
             get(".session/0/a"),
+            Acquire {
+                resource: Resource::new(".session/0/a").unwrap(),
+                ..wanted("a")
+            }
+            .into(),
             Request::Query(Query::List { partition, range }),
             Request::Command(wanted("a").leave()),
             Request::Watch(WatchRequest {
