@@ -20,8 +20,8 @@ use crate::server::ConnectionState;
 /// The task for the requests of one stream. Dropping this cancels them.
 ///
 /// They start in the order in which they arrive, so an unlock can overtake its lock request only while the forwarder
-/// looks for a leader, or rarely in an overload. Separate tasks would start in any order. The caller limits their
-/// number.
+/// looks for a leader, or waits for a full send queue. Separate tasks would start in any order. The caller limits
+/// their number.
 pub struct StreamTask(mpsc::UnboundedSender<BoxFuture<'static, ()>>);
 
 impl StreamTask {

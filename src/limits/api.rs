@@ -19,7 +19,7 @@ pub const QUEUED_CALLS_RESERVED: usize = 8;
 /// Waiting bursts take a break of this many rounds of the scheduler for each [`QUEUED_CALLS_MAX`] calls.
 pub const BREAK_ROUNDS: usize = 32;
 /// After this time, the rest of these rounds is skipped. So other tasks cannot starve the bursts.
-pub const BREAK_TIME_MAX: Duration = Duration::from_millis(100);
+pub const BREAK_ROUNDS_TIME_MAX: Duration = Duration::from_millis(100);
 /// A node logs a warning if a burst of calls has waited for this time.
 pub const BURST_WAIT_WARNING: Duration = Duration::from_secs(1);
 /// How long a connection with a burst, or of a stranger, stops reading so that queued calls can run. After a mere
@@ -50,7 +50,7 @@ pub const PIPELINE_NOTICES_MAX: usize = 256;
 /// It applies separately to waiters, watches, renewals and other requests. Above it, they are refused as overloaded.
 pub const FORWARDED_REQUESTS_MAX: usize = 64 * 1024;
 /// The maximum number of requests without a reply that a node has forwarded to one leader. Further ones wait at the
-/// node. Renewals, waiters and watches do not count. The rest of the leader's pipeline is left for renewals.
+/// node. The rest of the leader's pipeline is left for renewals. `client/grpc/window.rs` says which requests count.
 pub const FORWARD_WINDOW_REQUESTS: usize = PIPELINE_REQUESTS_MAX / 4 * 3;
 /// The maximum number of places in lines that a node keeps for clients of REST and etcd, including those that it has
 /// yet to give up. Above it, requests that wait are refused as overloaded. All of them fit into the pipeline to a

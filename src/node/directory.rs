@@ -22,7 +22,7 @@ const LOAD_PERIODS: u64 = 8;
 pub struct Directory {
     own: NodeId,
     state: Mutex<State>,
-    /// By partition, because each forwarded request waits for a new leader of its own.
+    /// By partition, so that a new leader wakes only the requests for that partition.
     new_leaders: Vec<watch::Sender<()>>,
     election_ticks: u64,
     tick: Duration,

@@ -23,8 +23,8 @@ use tokio::sync::{Mutex, Notify, Semaphore};
 use crate::clock::{BoxFuture, Clock, SystemClock};
 use crate::env::{Spawn as _, TokioSpawn};
 use crate::limits::{
-    BREAK_ROUNDS, BREAK_TIME_MAX, BURST_WAIT_WARNING, CONNECTION_STREAMS_MAX, QUEUED_CALLS_MAX, QUEUED_CALLS_RESERVED,
-    READ_PAUSE,
+    BREAK_ROUNDS, BREAK_ROUNDS_TIME_MAX, BURST_WAIT_WARNING, CONNECTION_STREAMS_MAX, QUEUED_CALLS_MAX,
+    QUEUED_CALLS_RESERVED, READ_PAUSE,
 };
 use crate::warning::RareWarning;
 
@@ -32,7 +32,7 @@ use crate::warning::RareWarning;
 pub struct QueueOfPort {
     /// Without the reserved calls. Otherwise many small clients could keep a burst waiting for ever.
     calls: AtomicUsize,
-    /// Keeps the order of the waiting bursts. The oldest ones hold a permit for each call, and only they look for room.
+    /// Keeps the order of the waiting bursts. Those in front hold a permit for each call, and only they look for room.
     line: Semaphore,
     /// Held by the oldest waiting burst.
     oldest: Mutex<()>,
@@ -105,17 +105,18 @@ impl QueueOfPort {
         }
     }
 
-    /// After a break, bursts go until the next break is due. The oldest one goes in any case: with several threads,
-    /// tokio runs them in any order.
+    /// After a break, bursts go until the next break is due. The oldest burst waits for at most one break. Otherwise
+    /// newer bursts on other threads could starve it.
     async fn wait_for_room(self: &Arc<Self>) {
-        let as_oldest = async {
+        let after_one_break = async {
             let _oldest = self.oldest.lock().await;
             self.wait_if_break_is_due().await;
         };
+        let until_no_break_is_due = async { while self.wait_if_break_is_due().await {} };
         tokio::select! {
             biased;
-            () = as_oldest => {}
-            () = async { while self.wait_if_break_is_due().await {} } => {}
+            () = after_one_break => {}
+            () = until_no_break_is_due => {}
         }
     }
 
@@ -124,7 +125,7 @@ impl QueueOfPort {
         let ended = self.break_ended.notified();
         let is_due = self.is_full() || self.calls_since_break.load(Relaxed) >= QUEUED_CALLS_MAX;
         if is_due {
-            // In its own task, because a connection may close, and polls this several times in one round.
+            // The break has its own task. A connection could close meanwhile, or count one round several times.
             if !self.is_in_break.swap(true, SeqCst) {
                 TokioSpawn.spawn("break between bursts", Box::pin(Arc::clone(self).take_break()));
             }
@@ -153,7 +154,7 @@ impl QueueOfPort {
 
 /// Takes almost no time if the other tasks are idle.
 async fn let_other_tasks_run(clock: &dyn Clock) {
-    let end = clock.now() + BREAK_TIME_MAX;
+    let end = clock.now() + BREAK_ROUNDS_TIME_MAX;
     for _ in (0..BREAK_ROUNDS).take_while(|_| clock.now() < end) {
         tokio::task::yield_now().await;
     }
@@ -271,7 +272,7 @@ pub mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_break_has_fewer_rounds_if_they_are_slow() {
-        for (time_of_round, expected) in [(Duration::ZERO, BREAK_ROUNDS), (BREAK_TIME_MAX / 4, 4)] {
+        for (time_of_round, expected) in [(Duration::ZERO, BREAK_ROUNDS), (BREAK_ROUNDS_TIME_MAX / 4, 4)] {
             let (clock, mut rounds) = (paused::clock(), 0);
             let mut running = pin!(let_other_tasks_run(&*clock));
             while running.as_mut().now_or_never().is_none() {

@@ -4,7 +4,8 @@
 //! stream breaks, all registered calls get an error. A broken stream is not repaired: the connection opens a new one.
 //!
 //! The transport takes requests out of the queue as fast as the node reads them. If a call gives up while its request
-//! is still in the queue, the request is dropped, and the call knows that it was never sent.
+//! is still in the queue, the request is dropped, and the call knows that it was never sent. Forwarded requests may
+//! also wait in `window.rs`, with the same rule.
 
 #[cfg(test)]
 mod tests;
@@ -22,7 +23,7 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 
 use super::stream_time::StreamTime;
-use super::window::Window;
+use super::window::ForwardWindow;
 use super::{Listeners, Target};
 use crate::client::CallOptions;
 use crate::clock::Clock;
@@ -75,6 +76,7 @@ pub enum Sent {
 /// The calls that wait for a reply.
 ///
 /// - Each id is used once.
+/// - Each request that the window holds back has an entry in `answers`.
 /// - After the stream has broken, no call waits, and `register` fails.
 #[derive(Default)]
 pub struct Calls(Mutex<Waiting>);
@@ -87,7 +89,7 @@ struct Waiting {
     /// `None` unless the stream carries forwarded requests.
     stream_time: Option<StreamTime>,
     /// Empty unless the stream carries forwarded requests.
-    window: Window,
+    window: ForwardWindow,
     /// Wakes [`Outgoing`] when the window has room again.
     outgoing: Option<Waker>,
 }
@@ -240,13 +242,13 @@ impl Outgoing {
             }
         }
         Poll::Ready(next.map(|next| {
-            self.send(next, waiting)
+            self.mark_sent_and_encode(next, waiting)
                 .expect("the window has only requests of waiting calls")
         }))
     }
 
-    /// Marks a request as sent, and encodes it. `None` if its call has given up; then it must not be sent.
-    fn send(&self, next: Queued, mut waiting: MutexGuard<'_, Waiting>) -> Option<pb::PipelineRequest> {
+    /// `None` if the call has given up. Its request must then not be sent.
+    fn mark_sent_and_encode(&self, next: Queued, mut waiting: MutexGuard<'_, Waiting>) -> Option<pb::PipelineRequest> {
         waiting.answers.get_mut(&next.id)?.sent = Sent::Yes;
         let stream_time = waiting.stream_time;
         drop(waiting);
@@ -279,7 +281,7 @@ impl Stream for Outgoing {
             return self.poll_window(context);
         }
         while let Some(next) = ready!(self.queue.poll_recv(context)) {
-            if let Some(request) = self.send(next, self.calls.lock()) {
+            if let Some(request) = self.mark_sent_and_encode(next, self.calls.lock()) {
                 return Poll::Ready(Some(request));
             }
         }
@@ -365,7 +367,7 @@ impl Calls {
         let mut waiting = self.lock();
         waiting.broken = Some(reason);
         waiting.answers = HashMap::default();
-        waiting.window = Window::default();
+        waiting.window = ForwardWindow::default();
     }
 
     fn reason(&self) -> String {

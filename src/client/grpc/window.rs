@@ -1,7 +1,15 @@
 //! Limits the requests that a node has forwarded to a leader, so that a flood does not delay renewals.
 //!
 //! In a stream, no request can pass another. So at [`FORWARD_WINDOW_REQUESTS`] without a reply, further requests are
-//! *held back* here, in their order. Urgent ones pass them, but never a command of the same owner for the same lock.
+//! *held back* here, in their order. The limits of the forwarder bound their number.
+//!
+//! | Request | Is held back | Counts until its reply |
+//! |---|---|---|
+//! | *urgent*: a renewal, a watch, `Leave` | only behind a command of its owner for the same lock | no |
+//! | a waiter | yes | no |
+//! | any other | yes | yes |
+//!
+//! An urgent request that is held back waits like any other. `KeepAlive` names no owner, so it always passes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +21,7 @@ use crate::types::{Owner, Resource};
 use crate::wire::timeout_for_node;
 
 #[derive(Default)]
-pub struct Window {
+pub struct ForwardWindow {
     /// The ids of the requests that count. They stay if their calls give up, because the leader still has them.
     unanswered: BTreeSet<u64>,
     /// By id, which is the order of the calls. Each has the time until which it may be sent.
@@ -22,7 +30,7 @@ pub struct Window {
     by_owner: BTreeSet<((Resource, Owner), u64)>,
 }
 
-impl Window {
+impl ForwardWindow {
     /// Returns the request if it may be sent now. Otherwise holds it back.
     pub fn offer(&mut self, next: Queued, now: Duration) -> Option<Queued> {
         let may_go = match is_urgent(&next.request) {
@@ -30,12 +38,12 @@ impl Window {
             false => self.held_back.is_empty() && self.has_room(),
         };
         if may_go {
-            return Some(self.count(next));
+            return Some(self.record_sent(next));
         }
         if let Some(key) = lock_and_owner(&next.request).filter(|_| !is_urgent(&next.request)) {
             self.by_owner.insert((key, next.id));
         }
-        // Otherwise, in a long overload, each request would be sent just before its timeout, with an unknown result.
+        // It is not sent in the last quarter of its time. It would probably time out with an unknown result.
         let until = now.saturating_add(timeout_for_node(next.deadline.saturating_sub(now)));
         self.held_back.insert(next.id, (next, until));
         None
@@ -46,7 +54,7 @@ impl Window {
         while self.has_room() {
             let (next, until) = self.remove(*self.held_back.keys().next()?)?;
             if now <= until {
-                return Some(self.count(next));
+                return Some(self.record_sent(next));
             }
         }
         None
@@ -80,7 +88,7 @@ impl Window {
     }
 
     /// Waiters do not count. They could block the unlock for which they wait.
-    fn count(&mut self, next: Queued) -> Queued {
+    fn record_sent(&mut self, next: Queued) -> Queued {
         let is_waiter = matches!(&next.request, Request::Command(Command::Lock(wanted)) if wanted.waits);
         if !is_waiter && !is_urgent(&next.request) {
             self.unanswered.insert(next.id);
@@ -151,7 +159,7 @@ mod tests {
         })
     }
 
-    fn goes(window: &mut Window, id: u64, request: Request) -> bool {
+    fn goes(window: &mut ForwardWindow, id: u64, request: Request) -> bool {
         let next = Queued {
             id,
             options: CallOptions::default(),
@@ -162,13 +170,13 @@ mod tests {
         window.offer(next, START).is_some()
     }
 
-    fn full() -> Window {
-        let mut window = Window::default();
+    fn full() -> ForwardWindow {
+        let mut window = ForwardWindow::default();
         assert!((0..NEXT).all(|id| goes(&mut window, id, get("name"))));
         window
     }
 
-    fn released(window: &mut Window, now: Duration) -> Vec<u64> {
+    fn released(window: &mut ForwardWindow, now: Duration) -> Vec<u64> {
         std::iter::from_fn(|| window.release(now)).map(|next| next.id).collect()
     }
 
