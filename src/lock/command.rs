@@ -296,9 +296,7 @@ impl Request {
         match self {
             Self::Command(Command::KeepAlive { .. } | Command::Extend { is_final: false, .. }) => true,
             Self::Query(Query::List { range, .. }) => range.prefix.starts_with(SESSION_PREFIX),
-            _ => self
-                .resource()
-                .is_some_and(|name| name.as_str().starts_with(SESSION_PREFIX)),
+            _ => self.resource().is_some_and(Resource::is_session),
         }
     }
 

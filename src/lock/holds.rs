@@ -12,7 +12,7 @@ use super::by_session::BySession;
 use super::command::HoldId;
 use super::outcome::Outcome;
 use crate::limits;
-use crate::types::{AcquisitionId, FencingToken, Info, LogTime, Owner, Permits, Resource, SESSION_PREFIX};
+use crate::types::{AcquisitionId, FencingToken, Info, LogTime, Owner, Permits, Resource};
 
 /// The number of a hold among those of its lock.
 pub(super) type Slot = u32;
@@ -64,7 +64,7 @@ impl Hold {
 
     /// Whether this hold of `resource` is a session or belongs to one, and is not lost.
     pub fn is_of_session(&self, resource: &Resource) -> bool {
-        !self.is_lost && (self.owner.session().is_some() || resource.as_str().starts_with(SESSION_PREFIX))
+        !self.is_lost && (self.owner.session().is_some() || resource.is_session())
     }
 
     /// The time after `now` until its lease and its lock delay have ended, in milliseconds.

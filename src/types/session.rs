@@ -8,11 +8,16 @@ use super::{Identity, Owner, PartitionId, Resource};
 pub const SESSION_PREFIX: &str = ".session/";
 
 impl Resource {
+    /// Whether this is the name of a session.
+    pub(crate) fn is_session(&self) -> bool {
+        self.0.starts_with(SESSION_PREFIX)
+    }
+
     /// Whether a list or a watch with this prefix hides the lock from people. A lease of etcd consists of several
     /// sessions, which would outnumber the other locks. So only a prefix selects them.
     #[must_use]
     pub fn is_hidden_from(&self, prefix: &str) -> bool {
-        prefix.is_empty() && self.0.starts_with(SESSION_PREFIX)
+        prefix.is_empty() && self.is_session()
     }
 
     /// Sorts after every `.session/N/..`, and before every greater name without that prefix.

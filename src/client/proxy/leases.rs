@@ -41,7 +41,7 @@ use super::Proxy;
 use crate::client::{ClientError, List};
 use crate::limits;
 use crate::lock::{Acquire, Command, HoldId, ListRange, Listed, Outcome, Request};
-use crate::types::{AcquisitionId, FencingToken, Info, Owner, PartitionId, Resource, SESSION_PREFIX, check_ttl};
+use crate::types::{AcquisitionId, FencingToken, Info, Owner, PartitionId, Resource, check_ttl};
 use records::{Home, decode_link};
 
 /// Identifies a lease. Its home partition is this number modulo the number of partitions.
@@ -307,8 +307,7 @@ impl Proxy {
         let prefixes = owners.keys().map(|partition| (*partition, String::new())).collect();
         let select = |item: Listed| {
             let owner = owners.get(&item.resource.partition(self.partitions))?;
-            let is_own =
-                item.holder.owner.as_bytes() == owner.as_bytes() && !item.resource.as_str().starts_with(SESSION_PREFIX);
+            let is_own = item.holder.owner.as_bytes() == owner.as_bytes() && !item.resource.is_session();
             is_own.then_some((item.resource, item.holder.fencing_token))
         };
         self.scan(prefixes, select, count_max).await
