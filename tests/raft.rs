@@ -195,6 +195,9 @@ scripts! {
     handing_over_gives_up_after_an_election_time
     handing_over_sends_everything_first
     handing_over_survives_lost_vote_requests
+    handing_over_waits_for_a_majority
+    handing_over_waits_for_the_disk_of_the_leader
+    handing_over_waits_only_briefly_for_a_hung_disk
     late_acknowledgement_does_not_stop_a_restarted_leader
     late_writes_of_a_deposed_leader_are_not_counted
     leadership_goes_to_a_voter_and_never_to_a_learner

@@ -313,7 +313,10 @@ impl Raft {
             RoleState::Follower(_) if moved => self.acknowledge(),
             RoleState::Follower(_) => {}
             RoleState::Candidate(_) => self.count_own_vote(),
-            RoleState::Leader(_) => self.advance_commit(),
+            RoleState::Leader(_) => {
+                self.advance_commit();
+                self.continue_transfer();
+            }
         }
         self.check(&before);
     }

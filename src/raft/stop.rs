@@ -52,6 +52,8 @@ impl Raft {
         let has_waited = transfer.ticks >= heartbeat_ticks;
         let may_change = match leader.progress.get(&transfer.to) {
             Some(voter) if transfer.has_asked => voter.round >= transfer.round,
+            // The leader still waits to apply its last entry. Another voter would not help.
+            Some(voter) if transfer.is_ready(voter, log.last().index) => false,
             _ => has_waited,
         };
         if !may_change {

@@ -5,6 +5,9 @@
 //! `TimeoutNow`. Each of the two steps may take one election timeout, which is [longer](super::election_timeout) while
 //! disks are slow. If a step takes longer, the leader continues as before, unless its node is [stopping](super::stop).
 //! The next leader skips the pre-vote, and repeats its vote requests (`candidate.rs`).
+//!
+//! A leader that steps down cannot answer the commands that it has not applied. So before it asks, it also waits until
+//! it can apply its last entry. Its disk may hang, so it waits for at most half of the configured election timeout.
 
 use crate::raft::message::Body;
 use crate::raft::progress::Progress;
@@ -116,6 +119,7 @@ impl Raft {
 
     /// Asks the next leader to start an election, if it is ready and was not asked yet.
     pub(super) fn continue_transfer(&mut self) {
+        let wait_ticks_max = self.config.election_ticks / 2;
         let Some((leader, log)) = self.leader_and_log() else {
             return;
         };
@@ -123,11 +127,13 @@ impl Raft {
             return;
         };
         let (to, stays) = (transfer.to, transfer.stays);
-        if !leader
+        let last = log.last().index;
+        let is_ready = leader
             .progress
             .get(&to)
-            .is_some_and(|voter| transfer.is_ready(voter, log.last().index))
-        {
+            .is_some_and(|voter| transfer.is_ready(voter, last));
+        let waits_to_apply = log.commit().min(log.durable()) < last && transfer.ticks < wait_ticks_max;
+        if !is_ready || waits_to_apply {
             return;
         }
         transfer.has_asked = true;
@@ -138,7 +144,7 @@ impl Raft {
         self.send(to, Body::TimeoutNow { stays });
     }
 
-    /// Handles a tick during a transfer: cancels it if a step takes longer than an election timeout.
+    /// Handles a tick during a transfer: continues it, or cancels it if a step takes longer than an election timeout.
     pub(super) fn tick_transfer(&mut self) {
         let timeout = self.election_timeout.ticks();
         let Some((leader, _)) = self.leader_and_log() else {
@@ -150,5 +156,6 @@ impl Raft {
                 leader.transfer = None;
             }
         }
+        self.continue_transfer();
     }
 }

@@ -69,6 +69,7 @@ impl Script {
             "propose" => self.propose(args),
             "read" => self.read(args),
             "transfer" => self.transfer(args),
+            "stop" => self.stop(args),
             "inject" => self.inject(args),
             "member" => self.member(args),
             "members" => self.members(args),
@@ -248,6 +249,14 @@ impl Script {
     fn read(&mut self, args: &mut Args<'_>) -> Answer {
         let (id, context) = (node(args)?, number(args)?.ok_or("a read has a number")?);
         self.cluster.read(id, context as u64).ok_or("it is down")??;
+        self.cluster.flush(id);
+        Ok(())
+    }
+
+    /// `stop NODE`: its node is about to stop.
+    fn stop(&mut self, args: &mut Args<'_>) -> Answer {
+        let id = node(args)?;
+        self.cluster.event(id, kapu::raft::Raft::begin_stop);
         self.cluster.flush(id);
         Ok(())
     }
