@@ -45,6 +45,9 @@ use crate::types::InvalidInput;
 
 /// The first part of the path of requests that a node forwards to the peer port of another one.
 pub const FORWARDED_PATH: &str = "/forwarded";
+/// A node that stops ends a pipeline of forwarded requests with this trailer. It has the number of requests that the
+/// node has read from that pipeline. The later ones have no effect, so they may go to the next leader.
+pub const REQUESTS_READ_TRAILER: &str = "kapu-requests-read";
 /// The reply of a peer port to a client. The search for a second cluster recognizes nodes by it, so it must not change.
 pub const ONLY_FOR_PEERS: &str = "this port is only for other kapu nodes";
 

@@ -111,13 +111,18 @@ def test_a_node_replaces_a_silent_connection_to_the_leader_within_a_short_lease(
     assert relay.marker is None and reply.ok, reply.text
 
 
+def forward(channel, requests):
+    """Sends the requests of a queue to a peer port, until `None`. Returns the replies."""
+    path = "/forwarded/kapu.v1.LockService/Pipeline"
+    pipeline = channel.stream_stream(path, PipelineRequest.SerializeToString, PipelineReply.FromString)
+    return pipeline(iter(requests.get, None), timeout=TIMEOUT)
+
+
 def test_a_refusal_has_the_leader_and_the_time_for_a_second_attempt(cluster, follower, name, partition):
     """After a long idle time, the first deadline of a forwarder is too early."""
     leader, requests = cluster.leader(partition), queue.SimpleQueue()
     with grpc.insecure_channel(leader.peer_address) as channel:
-        path = "/forwarded/kapu.v1.LockService/Pipeline"
-        pipeline = channel.stream_stream(path, PipelineRequest.SerializeToString, PipelineReply.FromString)
-        replies = pipeline(iter(requests.get, None), timeout=TIMEOUT)
+        replies = forward(channel, requests)
 
         def unlock(deadline_ms):
             requests.put(PipelineRequest(unlock={"resource": name, "owner": b"a"}, stream_deadline_ms=deadline_ms))
@@ -128,3 +133,17 @@ def test_a_refusal_has_the_leader_and_the_time_for_a_second_attempt(cluster, fol
         assert refusal.failure.not_leader.leader_node == leader.number and refusal.stream_time_ms > 1
         assert unlock(refusal.stream_time_ms + LONG_MS).failure.not_leader.leader_node != leader.number
         requests.put(None)
+
+
+def test_a_node_that_stops_says_how_many_forwards_it_has_read(tmp_path):
+    """Invalid requests count too, because the forwarder counts all that it sends."""
+    with Cluster(tmp_path, ["--priority", 0], [], partitions=1) as cluster:
+        leader, requests = cluster.leader(0), queue.SimpleQueue()
+        with grpc.insecure_channel(leader.peer_address) as channel:
+            replies = forward(channel, requests)
+            for request in PipelineRequest(get={"resource": "a"}), PipelineRequest():
+                requests.put(request)
+                next(replies)
+            leader.process.terminate()
+            assert dict(replies.trailing_metadata()) == {"kapu-requests-read": "2"}
+            requests.put(None)

@@ -19,7 +19,7 @@ use tokio_stream::Stream;
 use tonic::{Status, Streaming};
 
 use crate::api::backend::DROPPED;
-use crate::api::entrance::{Answered, Entrance};
+use crate::api::entrance::{Answered, Entrance, STOPPING};
 use crate::api::forced::Notices;
 use crate::api::streams::StreamTask;
 use crate::clock::{BoxFuture, Clock as _, SystemClock, millis};
@@ -29,7 +29,7 @@ use crate::lock::{Outcome, Request};
 use crate::server::BacklogBytes;
 use crate::trace::{self, Trace};
 use crate::types::{ClusterId, Term};
-use crate::wire::{decode_request, encode_reply, memory_of_reply, pb, timeout_of};
+use crate::wire::{REQUESTS_READ_TRAILER, decode_request, encode_reply, memory_of_reply, pb, timeout_of};
 use pb::pipeline_request::Operation;
 
 /// The replies of one pipeline.
@@ -40,6 +40,7 @@ pub(super) struct Pipeline {
     entrance: Entrance,
     /// `None` after the last request was read.
     requests: Option<Streaming<pb::PipelineRequest>>,
+    requests_read: u64,
     stop: BoxFuture<'static, ()>,
     open: Open,
     is_stopped: bool,
@@ -123,6 +124,7 @@ impl Pipeline {
         let notices = entrance.notices();
         Self {
             requests: Some(requests),
+            requests_read: 0,
             stop: Box::pin(entrance.stopped()),
             peer_since: entrance.is_peer().then(|| SystemClock.now_with_suspend()),
             entrance,
@@ -142,6 +144,7 @@ impl Pipeline {
         if self.requests.is_some() && self.stop.as_mut().poll(context).is_ready() {
             self.requests = None;
             self.is_stopped = true;
+            self.broken = self.entrance.is_peer().then(|| self.status_of_stop());
         }
         while self.open.in_flight < limits::PIPELINE_REQUESTS_MAX
             && let Some(requests) = &mut self.requests
@@ -157,7 +160,17 @@ impl Pipeline {
         }
     }
 
+    /// Call this only after the last read.
+    fn status_of_stop(&self) -> Status {
+        let mut status = Status::unavailable(STOPPING);
+        status
+            .metadata_mut()
+            .insert(REQUESTS_READ_TRAILER, self.requests_read.into());
+        status
+    }
+
     fn submit(&mut self, request: pb::PipelineRequest) {
+        self.requests_read += 1;
         let (timeout, forward, cluster) = (timeout_of(&request), request.forward, ClusterId(request.cluster_id));
         let accepted = match forward {
             true => self

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
-use super::pipeline::{Calls, Outgoing, Pipeline, Place, Sent};
+use super::pipeline::{Calls, NoReply, Outgoing, Pipeline, Place, Sent};
 use super::{GrpcCaller, Listeners, Target};
 use crate::client::CallOptions;
 use crate::clock::{BoxFuture, Clock};
@@ -89,8 +89,8 @@ impl Connection {
     /// Makes one attempt that ends when `timer` completes, at `deadline`.
     ///
     /// # Errors
-    /// [`CallError::Unreachable`] if no stream could be opened, [`CallError::QueueFull`] if the request was still in
-    /// the queue, [`CallError::Lost`] if the request was sent.
+    /// [`CallError::Lost`] if the request was sent. Otherwise [`CallError::Unreachable`] if the stream broke or could
+    /// not be opened, and [`CallError::QueueFull`] at the timeout.
     pub fn call(
         self: Arc<Self>,
         options: CallOptions,
@@ -114,11 +114,15 @@ impl Connection {
                 biased;
                 answer = call.answer() => answer,
                 () = &mut timer => match call.give_up() {
-                    Sent::Yes => Err("no reply within the timeout".to_owned()),
+                    Sent::Yes => return Err(self.lost("no reply within the timeout".to_owned())),
                     Sent::No => return Err(self.queue_full()),
                 },
             };
-            match answer.map_err(|reason| self.lost(reason))? {
+            let result = answer.map_err(|NoReply { sent, reason }| match sent {
+                Sent::Yes => self.lost(reason),
+                Sent::No => self.unreachable(reason),
+            })?;
+            match result {
                 Err(RequestError::Denied(Denied::Unauthenticated(reason))) => Err(self.refused(&pipeline, reason)),
                 result => Ok(result?),
             }

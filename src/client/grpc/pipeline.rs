@@ -6,6 +6,9 @@
 //! The transport takes requests out of the queue as fast as the node reads them. If a call gives up while its request
 //! is still in the queue, the request is dropped, and the call knows that it was never sent. Forwarded requests may
 //! also wait in `window.rs`, with the same rule.
+//!
+//! When the stream breaks, a request has had no effect if it was not sent, or if the node reports that it has not read
+//! it ([`wire::REQUESTS_READ_TRAILER`]). Only the other requests are lost.
 
 #[cfg(test)]
 mod tests;
@@ -33,8 +36,15 @@ use crate::security::channel::Channel;
 use crate::trace::{self, Trace};
 use crate::wire::{self, pb};
 
-/// The reply of the node, or a text if this client cannot decode it.
-type Answer = Result<Result<Outcome, RequestError>, String>;
+type Answer = Result<Result<Outcome, RequestError>, NoReply>;
+
+/// The stream has broken, or this client cannot decode the reply.
+#[derive(Debug, PartialEq, Eq)]
+pub struct NoReply {
+    pub sent: Sent,
+    /// A text for users.
+    pub reason: String,
+}
 
 /// An open stream. When it is dropped, the node finishes its requests and closes the stream.
 pub struct Pipeline {
@@ -84,6 +94,7 @@ pub struct Calls(Mutex<Waiting>);
 #[derive(Default)]
 struct Waiting {
     last_id: u64,
+    requests_sent: u64,
     answers: HashMap<u64, Waiter, BuildHasherDefault<IdHasher>>,
     broken: Option<String>,
     /// `None` unless the stream carries forwarded requests.
@@ -117,7 +128,14 @@ impl Hasher for IdHasher {
 
 struct Waiter {
     answer: oneshot::Sender<Answer>,
-    sent: Sent,
+    /// The number of requests that were sent before this one; `None` until it is sent. The ids have another order.
+    position: Option<u64>,
+}
+
+impl Waiter {
+    fn sent(&self) -> Sent {
+        self.position.map_or(Sent::No, |_| Sent::Yes)
+    }
 }
 
 /// A call whose request was given to the stream. Dropping it removes it from the waiting calls; the request may still
@@ -189,18 +207,15 @@ impl Pipeline {
 
 impl Call {
     /// Waits for the answer.
-    ///
-    /// # Errors
-    /// A text for users, if the stream breaks first or the reply cannot be decoded.
     pub async fn answer(&mut self) -> Answer {
-        (&mut self.answer).await.unwrap_or_else(|_| Err(self.calls.reason()))
+        (&mut self.answer).await.expect("each waiting call gets an answer")
     }
 
     /// Stops waiting. Returns whether the request was sent; if not, it never will be.
     pub fn give_up(self) -> Sent {
         let waiter = self.calls.lock().remove(self.id);
-        // After the stream has broken, it is not known any more which requests were sent.
-        waiter.map_or(Sent::Yes, |waiter| waiter.sent)
+        // Without a waiter, an answer has arrived at the same moment.
+        waiter.map_or(Sent::Yes, |waiter| waiter.sent())
     }
 }
 
@@ -249,7 +264,8 @@ impl Outgoing {
 
     /// `None` if the call has given up. Its request must then not be sent.
     fn mark_sent_and_encode(&self, next: Queued, mut waiting: MutexGuard<'_, Waiting>) -> Option<pb::PipelineRequest> {
-        waiting.answers.get_mut(&next.id)?.sent = Sent::Yes;
+        waiting.answers.get_mut(&next.id)?.position = Some(waiting.requests_sent);
+        waiting.requests_sent += 1;
         let stream_time = waiting.stream_time;
         drop(waiting);
         Some(self.encode(next, stream_time))
@@ -297,7 +313,7 @@ impl Calls {
         listeners: Arc<Listeners>,
         clock: Arc<dyn Clock>,
     ) {
-        let reason = loop {
+        let end = loop {
             // tonic decodes thousands of buffered replies at once. Yield from time to time, so that answered callers
             // can send their next requests, and the node works at the same time as this client.
             coop::consume_budget().await;
@@ -306,11 +322,11 @@ impl Calls {
                     Some(release) => listeners.tell(&release),
                     None => self.answered(reply, &*clock),
                 },
-                Ok(None) => break "the node closed the stream".to_owned(),
-                Err(status) => break status.message().to_owned(),
+                Ok(None) => break Status::ok("the node closed the stream"),
+                Err(status) => break status,
             }
         };
-        self.fail(reason);
+        self.fail(&end);
     }
 
     /// Enables deadlines. The node must have opened the stream before `now`.
@@ -329,8 +345,13 @@ impl Calls {
         }
         waiting.last_id += 1;
         let id = waiting.last_id;
-        let sent = Sent::No;
-        waiting.answers.insert(id, Waiter { answer: sender, sent });
+        waiting.answers.insert(
+            id,
+            Waiter {
+                answer: sender,
+                position: None,
+            },
+        );
         drop(waiting);
         Ok(Call {
             calls: Arc::clone(calls),
@@ -346,7 +367,10 @@ impl Calls {
             received_at: clock.now_with_suspend(),
         });
         let (id, answer) = wire::decode_reply(reply);
-        let answer = answer.map_err(|error| error.to_string());
+        let answer = answer.map_err(|error| NoReply {
+            sent: Sent::Yes,
+            reason: error.to_string(),
+        });
         let mut waiting = self.lock();
         waiting.stream_time = reading.or(waiting.stream_time);
         let waiter = waiting.remove(id);
@@ -362,12 +386,27 @@ impl Calls {
         }
     }
 
-    /// Closes the channels of all waiting calls, and keeps the reason for them.
-    fn fail(&self, reason: String) {
+    /// Answers all waiting calls. After this, no request is sent.
+    fn fail(&self, end: &Status) {
+        let trailer = end.metadata().get(wire::REQUESTS_READ_TRAILER);
+        let requests_read = trailer.and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
         let mut waiting = self.lock();
-        waiting.broken = Some(reason);
-        waiting.answers = HashMap::default();
+        waiting.broken = Some(end.message().to_owned());
         waiting.window = ForwardWindow::default();
+        let waiters = std::mem::take(&mut waiting.answers);
+        drop(waiting);
+        for waiter in waiters.into_values() {
+            let answer = match requests_read {
+                Some(read) if waiter.position.is_none_or(|position| position >= read) => {
+                    Ok(Err(RequestError::Stopping))
+                }
+                _ => Err(NoReply {
+                    sent: waiter.sent(),
+                    reason: end.message().to_owned(),
+                }),
+            };
+            let _ = waiter.answer.send(answer);
+        }
     }
 
     fn reason(&self) -> String {

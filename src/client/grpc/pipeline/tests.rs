@@ -59,6 +59,42 @@ async fn only_a_reply_makes_room_in_the_window() {
     assert_eq!(next.next().now_or_never().flatten().flatten().unwrap().id, last.id);
 }
 
+/// Sends two of three requests, against the order of their ids, and then ends the stream.
+async fn answers_after(end: &Status) -> [Answer; 3] {
+    let (calls, (queue, requests)) = (Arc::<Calls>::default(), mpsc::channel(3));
+    let mut outgoing = Outgoing::new(requests, Arc::clone(&calls), Arc::new(SystemClock), Target::PeerPort);
+    let mut waiting = [(); 3].map(|()| Calls::register(&calls).unwrap());
+    waiting.reverse();
+    assert!(waiting.iter().all(|call| queue.try_send(queued(call)).is_ok()));
+    for _ in 0..2 {
+        outgoing.next().await.unwrap();
+    }
+    calls.fail(end);
+    assert!(outgoing.next().now_or_never().is_none(), "sent after the end");
+    waiting.map(|mut call| call.answer().now_or_never().unwrap())
+}
+
+fn no_reply(sent: Sent) -> Answer {
+    let reason = "ended".to_owned();
+    Err(NoReply { sent, reason })
+}
+
+/// Symptom: a leader was killed, and requests that had never left the follower had an unknown result.
+#[tokio::test]
+async fn a_broken_stream_loses_only_the_requests_that_were_sent() {
+    let answers = answers_after(&Status::unavailable("ended")).await;
+    assert_eq!(answers, [Sent::Yes, Sent::Yes, Sent::No].map(no_reply));
+}
+
+/// Symptom: the planned stop of a leader gave unknown results to the clients of other nodes.
+#[tokio::test]
+async fn the_requests_that_a_stopping_node_has_not_read_are_refused() {
+    let mut end = Status::unavailable("ended");
+    end.metadata_mut().insert(wire::REQUESTS_READ_TRAILER, 1.into());
+    let refused = || Ok(Err(RequestError::Stopping));
+    assert_eq!(answers_after(&end).await, [no_reply(Sent::Yes), refused(), refused()]);
+}
+
 /// Replies that never make their reader wait, like those in the buffer of a connection. `tokio_stream::iter` would
 /// yield by itself.
 struct Buffered(std::vec::IntoIter<pb::PipelineReply>);
