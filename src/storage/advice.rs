@@ -1,6 +1,9 @@
 //! Texts for operators: what to do with a data directory that cannot be used.
 
-use crate::types::NodeId;
+use std::fmt::Display;
+
+use super::redb::LOG_FILE;
+use crate::types::{NodeId, StorageId};
 
 /// The flag that keeps tokens rising, and its value.
 pub const FIRST_TOKEN: &str = "`--first-token N`. For N, add 10^12 to the highest token that your clients have seen";
@@ -30,6 +33,19 @@ pub fn unusable() -> String {
         "its locks are lost. Use `kapu restore` if you have a backup. Otherwise wait until all leases and lock delays have ended, and start the node with an empty \
          data directory and {FIRST_TOKEN}"
     ))
+}
+
+/// For a file that has the storage id `found`. It is not known which of the two files is the wrong one.
+pub(super) fn other_storage(found: impl Display, of_log: StorageId) -> String {
+    format!(
+        "belongs to storage {found}, but {LOG_FILE} belongs to storage {of_log}: the two files come from different directories. {}",
+        unusable()
+    )
+}
+
+/// For a blob that a start does not find. An older log file expects blobs that were removed since.
+pub(super) fn missing_at_start(blob: impl Display) -> String {
+    format!("{blob} is missing, or {LOG_FILE} is an older copy")
 }
 
 /// For a directory that lacks only its last commits.

@@ -450,11 +450,7 @@ fn open_state(
             return Err(log.corrupt(reason));
         }
         if found != stored.storage_id {
-            return Err(state.mismatch(format!(
-                "belongs to storage {found}, but {LOG_FILE} belongs to storage {}: the two files come from different directories. {}",
-                stored.storage_id,
-                super::advice::unusable()
-            )));
+            return Err(state.mismatch(super::advice::other_storage(found, stored.storage_id)));
         }
         // The log's file decides which node the directory belongs to. An interrupted change may have reached only that
         // one.

@@ -16,7 +16,7 @@ use rusqlite::{Connection, ErrorCode, OptionalExtension as _};
 use super::blobs::Blobs;
 use super::named_file::NamedFile;
 use super::sqlite_wal::WAL_FILE;
-use super::{StorageError, lock};
+use super::{StorageError, advice, lock};
 use crate::config::LogEngine;
 use crate::env::Disk;
 use crate::types::StorageId;
@@ -87,11 +87,11 @@ impl SqliteBlobs {
         let Found { start, stored, seqs } = found;
         let (owner, last_epoch) = start.unwrap_or_else(|| (storage_id.to_string(), 0));
         if owner != storage_id.to_string() {
-            let reason = format!("belongs to storage {owner}, and not to {storage_id}");
+            let reason = advice::other_storage(owner, storage_id);
             return Err(StorageError::Mismatch { file, reason });
         }
         if stored != seqs.end - seqs.start {
-            let reason = format!("one of the blobs {} to {} is missing", seqs.start, seqs.end - 1);
+            let reason = advice::missing_at_start(format_args!("one of the blobs {} to {}", seqs.start, seqs.end - 1));
             return Err(StorageError::Corrupt { file, reason });
         }
         Ok(Self {

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
+use kapu::config::LogEngine;
 use kapu::env::Disk;
 use kapu::limits;
 use kapu::raft::Membership;
@@ -392,6 +393,25 @@ fn files_of_two_directories_do_not_go_together() {
     std::fs::copy(other.path().join("state.redb"), one.path().join("state.redb")).unwrap();
     let message = refused(one.path(), &identity(2));
     assert!(message.contains("state.redb belongs to storage 12345"), "{message}");
+}
+
+/// Symptom: the error named only the file that was right, and gave no advice.
+#[test]
+fn a_log_file_of_another_directory_is_refused_with_advice() {
+    for engine in [LogEngine::Redb, LogEngine::Sqlite] {
+        let directory = tempfile::tempdir().unwrap();
+        let env = env_with_threads(FileDisk::new(directory.path()));
+        let options = Options {
+            log_engine: Some(engine),
+            ..Options::default()
+        };
+        close(storage::open_with(&env, &identity(2), no_failure(), options).unwrap());
+        set_meta(directory.path(), "log.redb", "storage_id", "12345");
+        let message = refused(directory.path(), &identity(2));
+        for part in ["blobs.", "log.redb belongs to storage 12345", "What to do"] {
+            assert!(message.contains(part), "{message}");
+        }
+    }
 }
 
 /// An older copy would count its starts again, and the log distinguishes interrupted writes by the number of the start.

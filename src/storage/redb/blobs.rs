@@ -12,8 +12,8 @@ use super::database::NamedDatabase;
 use crate::config::LogEngine;
 use crate::env::Disk;
 use crate::limits;
-use crate::storage::StorageError;
 use crate::storage::blobs::Blobs;
+use crate::storage::{StorageError, advice};
 use crate::types::StorageId;
 
 const BLOBS: TableDefinition<u64, &[u8]> = TableDefinition::new("blobs");
@@ -52,7 +52,7 @@ impl RedbBlobs {
             let (owner, epoch) = start.map_or((storage_id.0, 0), |row| row.value());
             if owner != storage_id.0 {
                 let owner = StorageId(owner);
-                return Err(database.mismatch(format!("belongs to storage {owner}, and not to {storage_id}")));
+                return Err(database.mismatch(advice::other_storage(owner, storage_id)));
             }
             last_epoch = epoch;
             let blobs = transaction.open_table(BLOBS).map_err(|error| database.error(error))?;
@@ -62,7 +62,7 @@ impl RedbBlobs {
                 match seq {
                     removed if removed < first => {}
                     next if next == seqs.end => seqs.end += 1,
-                    _ => return Err(database.corrupt(format!("blob {} is missing", seqs.end))),
+                    _ => return Err(database.corrupt(advice::missing_at_start(format_args!("blob {}", seqs.end)))),
                 }
             }
         }

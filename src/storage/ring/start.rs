@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 
 use super::{Found, HEAD, HEADER, NoBlob, Ring, SECTOR, State, UNUSED, seq_of};
-use crate::storage::StorageError;
 use crate::storage::blobs::Place;
 use crate::storage::named_file::NamedFile;
+use crate::storage::redb::LOG_FILE;
+use crate::storage::{StorageError, advice};
 use crate::types::StorageId;
 
 /// The number of sectors that are read together to search the file.
@@ -48,7 +49,8 @@ impl Ring {
             return Ok(0);
         }
         let Found::Expected { epoch, payload } = self.inspect(&sector, HEAD.seq, HEAD.first_sector) else {
-            let reason = "its first sector is damaged, or it belongs to another data directory";
+            let reason =
+                format!("its first sector is damaged, or it belongs to another data directory than {LOG_FILE}");
             return Err(self.file.corrupt(reason));
         };
         let filled = u64::from_le_bytes(payload[HEADER..HEADER + 8].try_into().expect("eight bytes"));
@@ -125,7 +127,9 @@ impl Ring {
                 if is_intact && is_later {
                     return Err(match self.end {
                         NoBlob::Damaged => self.damaged(next),
-                        NoBlob::Unwritten => self.file.corrupt(format!("blob {} is missing", next.seq)),
+                        NoBlob::Unwritten => self
+                            .file
+                            .corrupt(advice::missing_at_start(format_args!("blob {}", next.seq))),
                     });
                 }
                 if !is_intact && position < length {

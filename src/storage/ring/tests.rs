@@ -176,7 +176,9 @@ fn a_blob_that_was_never_written_is_an_error_if_a_later_one_exists() {
     drop(ring);
     let error = find(&disk, Place::FIRST).unwrap_err();
     assert!(
-        error.to_string().contains("log is corrupt: blob 2 is missing"),
+        error
+            .to_string()
+            .contains("log is corrupt: blob 2 is missing, or log.redb is an older copy"),
         "{error}"
     );
 }
