@@ -1101,6 +1101,7 @@ pub mod lock_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Any number of requests on one stream. Each reply is sent when its outcome is known, and has the id of its request.
+        /// They may take effect in any order: wait for a reply before you send a request that depends on it.
         pub async fn pipeline(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::PipelineRequest>,
@@ -1217,6 +1218,7 @@ pub mod lock_service_server {
             + std::marker::Send
             + 'static;
         /// Any number of requests on one stream. Each reply is sent when its outcome is known, and has the id of its request.
+        /// They may take effect in any order: wait for a reply before you send a request that depends on it.
         async fn pipeline(
             &self,
             request: tonic::Request<tonic::Streaming<super::PipelineRequest>>,
