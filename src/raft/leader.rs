@@ -371,7 +371,7 @@ impl Raft {
     /// return. Then the index of the leader falls again, so that they get the entries after that snapshot.
     pub(super) fn note_held_by_live(&mut self) {
         if matches!(self.role, RoleState::Leader(_)) {
-            let own = self.log.durable().min(self.log.commit());
+            let own = self.log.last_applicable();
             let held = self.held_by_followers(2 * self.config.election_ticks);
             self.held_by_live = held.map_or(own, |held| held.min(own));
         }

@@ -182,6 +182,12 @@ impl Log {
         self.commit
     }
 
+    /// The last entry that may be applied: it is committed, and on the disk of this replica.
+    #[must_use]
+    pub fn last_applicable(&self) -> Index {
+        self.commit.min(self.durable)
+    }
+
     /// The last entry that was returned to be applied.
     #[must_use]
     pub const fn applied(&self) -> Index {
@@ -392,11 +398,7 @@ impl Log {
     /// Returns the next entries to apply, and marks them as applied.
     #[must_use]
     pub fn take_unapplied(&mut self) -> Vec<Entry> {
-        let entries = self.range(
-            self.applied.next(),
-            self.commit.min(self.durable),
-            limits::APPLY_BYTES_MAX,
-        );
+        let entries = self.range(self.applied.next(), self.last_applicable(), limits::APPLY_BYTES_MAX);
         if let Some(entry) = entries.last() {
             self.applied = entry.index;
             self.memberships.apply_to(entry.index);

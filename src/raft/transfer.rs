@@ -6,8 +6,8 @@
 //! disks are slow. If a step takes longer, the leader continues as before, unless its node is [stopping](super::stop).
 //! The next leader skips the pre-vote, and repeats its vote requests (`candidate.rs`).
 //!
-//! A leader that steps down cannot answer the commands that it has not applied. So before it asks, it also waits until
-//! it can apply its last entry. Its disk may hang, so it waits for at most half of the configured election timeout.
+//! A leader that steps down cannot answer commands that are not applied yet. So it delays `TimeoutNow` until its last
+//! entry is committed and on its own disk. A disk may hang, so this takes at most half the configured election timeout.
 
 use crate::raft::message::Body;
 use crate::raft::progress::Progress;
@@ -132,7 +132,7 @@ impl Raft {
             .progress
             .get(&to)
             .is_some_and(|voter| transfer.is_ready(voter, last));
-        let waits_to_apply = log.commit().min(log.durable()) < last && transfer.ticks < wait_ticks_max;
+        let waits_to_apply = log.last_applicable() < last && transfer.ticks < wait_ticks_max;
         if !is_ready || waits_to_apply {
             return;
         }

@@ -43,7 +43,7 @@ pub(super) fn other_storage(found: impl Display, of_log: StorageId) -> String {
     )
 }
 
-/// For a blob that a start does not find. An older log file expects blobs that were removed since.
+/// For a blob that is missing when the node starts. An older log file expects blobs that were removed since.
 pub(super) fn missing_at_start(blob: impl Display) -> String {
     format!("{blob} is missing, or {LOG_FILE} is an older copy")
 }

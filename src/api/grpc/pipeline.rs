@@ -40,6 +40,7 @@ pub(super) struct Pipeline {
     entrance: Entrance,
     /// `None` after the last request was read.
     requests: Option<Streaming<pb::PipelineRequest>>,
+    /// Includes invalid and refused requests, because the forwarder counts all that it sends.
     requests_read: u64,
     stop: BoxFuture<'static, ()>,
     open: Open,
@@ -52,8 +53,8 @@ pub(super) struct Pipeline {
     reply_queue: ReplyQueue,
     /// Runs the requests that may be forwarded; `None` until the first one. Each puts its reply into the queue.
     forwards: Option<StreamTask>,
-    /// The error that ended the requests; returned after the last reply.
-    broken: Option<Status>,
+    /// Returned after the last reply: the error that ended the requests, or the notice of a stop for another node.
+    final_status: Option<Status>,
     /// When another node has opened this stream; `None` for a client.
     peer_since: Option<Duration>,
 }
@@ -135,7 +136,7 @@ impl Pipeline {
             notices,
             reply_queue,
             forwards: None,
-            broken: None,
+            final_status: None,
         }
     }
 
@@ -144,7 +145,7 @@ impl Pipeline {
         if self.requests.is_some() && self.stop.as_mut().poll(context).is_ready() {
             self.requests = None;
             self.is_stopped = true;
-            self.broken = self.entrance.is_peer().then(|| self.status_of_stop());
+            self.final_status = self.entrance.is_peer().then(|| self.status_of_stop());
         }
         while self.open.in_flight < limits::PIPELINE_REQUESTS_MAX
             && let Some(requests) = &mut self.requests
@@ -152,7 +153,7 @@ impl Pipeline {
             match Pin::new(requests).poll_next(context) {
                 Poll::Ready(Some(Ok(request))) => self.submit(request),
                 Poll::Ready(end) => {
-                    self.broken = end.and_then(Result::err);
+                    self.final_status = end.and_then(Result::err);
                     self.requests = None;
                 }
                 Poll::Pending => return,
@@ -269,12 +270,12 @@ impl Stream for Pipeline {
             return Poll::Ready(Some(Ok(pb::PipelineReply::clone(&notice))));
         }
         // A client whose stream is broken must be told, so that it can release a lock.
-        let leaves_waiters = self.is_stopped || self.broken.is_some();
+        let leaves_waiters = self.is_stopped || self.final_status.is_some();
         if self.requests.is_none()
             && self.open.in_flight == 0
             && (self.open.waiting + self.open.watching == 0 || leaves_waiters)
         {
-            return Poll::Ready(self.broken.take().map(Err));
+            return Poll::Ready(self.final_status.take().map(Err));
         }
         Poll::Pending
     }

@@ -89,8 +89,8 @@ impl Connection {
     /// Makes one attempt that ends when `timer` completes, at `deadline`.
     ///
     /// # Errors
-    /// [`CallError::Lost`] if the request was sent. Otherwise [`CallError::Unreachable`] if the stream broke or could
-    /// not be opened, and [`CallError::QueueFull`] at the timeout.
+    /// [`CallError::Lost`] if the node may have read the request. If it was not sent: [`CallError::Unreachable`]
+    /// without a stream, or [`CallError::QueueFull`] at the timeout.
     pub fn call(
         self: Arc<Self>,
         options: CallOptions,

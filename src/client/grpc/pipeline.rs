@@ -1,14 +1,13 @@
 //! One stream to one node, and the calls that wait for replies on it, matched by id.
 //!
-//! A call registers, puts its request into a queue, and waits on its own channel; one task reads the replies. When the
-//! stream breaks, all registered calls get an error. A broken stream is not repaired: the connection opens a new one.
+//! A call registers, puts its request into a queue, and waits on its own channel; one task reads the replies.
 //!
 //! The transport takes requests out of the queue as fast as the node reads them. If a call gives up while its request
 //! is still in the queue, the request is dropped, and the call knows that it was never sent. Forwarded requests may
 //! also wait in `window.rs`, with the same rule.
 //!
-//! When the stream breaks, a request has had no effect if it was not sent, or if the node reports that it has not read
-//! it ([`wire::REQUESTS_READ_TRAILER`]). Only the other requests are lost.
+//! When the stream breaks, each waiting call gets an error. It is definite if the request was not sent, or if the node
+//! reports that it has not read it. A broken stream is not repaired: the connection opens a new one.
 
 #[cfg(test)]
 mod tests;
@@ -87,6 +86,8 @@ pub enum Sent {
 ///
 /// - Each id is used once.
 /// - Each request that the window holds back has an entry in `answers`.
+/// - An entry of `answers` is removed only by its own call, or to get its answer.
+/// - `requests_sent` counts exactly the messages that [`Outgoing`] has yielded. The node counts the same messages.
 /// - After the stream has broken, no call waits, and `register` fails.
 #[derive(Default)]
 pub struct Calls(Mutex<Waiting>);
@@ -128,7 +129,8 @@ impl Hasher for IdHasher {
 
 struct Waiter {
     answer: oneshot::Sender<Answer>,
-    /// The number of requests that were sent before this one; `None` until it is sent. The ids have another order.
+    /// The number of requests that were sent before this one; `None` until it is sent. The id cannot replace
+    /// this number: renewals pass other requests, and some requests are never sent.
     position: Option<u64>,
 }
 

@@ -50,7 +50,7 @@ impl Ring {
         }
         let Found::Expected { epoch, payload } = self.inspect(&sector, HEAD.seq, HEAD.first_sector) else {
             let reason =
-                format!("its first sector is damaged, or it belongs to another data directory than {LOG_FILE}");
+                format!("its first sector is damaged, or this file and {LOG_FILE} come from different directories");
             return Err(self.file.corrupt(reason));
         };
         let filled = u64::from_le_bytes(payload[HEADER..HEADER + 8].try_into().expect("eight bytes"));
