@@ -13,7 +13,6 @@
 //! - For the same reason, some commands have a deadline for their arrival (`client/grpc/stream_time.rs`).
 //! - The requests of a stream need permits to wait for a leader. Otherwise those for one partition could fill it.
 
-use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -21,6 +20,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
+use super::unreachable::UnreachableNodes;
 use super::{LockHandle, keep_alive};
 use crate::admin::{AdminReply, AdminRequest, BackupStep};
 use crate::client::{CallOptions, Caller};
@@ -45,8 +45,6 @@ const OLD_LEADER_GRACE: Duration = Duration::from_millis(200);
 /// How often an attempt checks whether its partition still has a leader. It must poll: without a replica of the
 /// partition, this node gets no notification when the leader is lost.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a node counts as unreachable after a failed connection. The next attempt to connect ends within this time.
-const UNREACHABLE_FOR: Duration = limits::CONNECT_TIMEOUT.saturating_mul(3);
 /// The timeout of a forwarded administration or status request. Clients wait a little longer.
 const ADMIN_TIMEOUT: Duration = Duration::from_millis(1_500);
 
@@ -68,8 +66,7 @@ struct Inner {
     watching: Semaphore,
     /// Also separate, so that a flood of other requests does not end leases.
     renewing: Semaphore,
-    /// The nodes to which the last attempt could not connect, with the time of that failure.
-    unreachable: Mutex<BTreeMap<NodeId, Duration>>,
+    unreachable: Mutex<UnreachableNodes>,
     cannot_forward: RareWarning,
 }
 
@@ -243,11 +240,10 @@ impl Forwarder {
     }
 
     fn is_unreachable(&self, node: NodeId) -> bool {
-        let failed_at = self.unreachable().get(&node).copied();
-        failed_at.is_some_and(|failed_at| self.now() < failed_at + UNREACHABLE_FOR)
+        self.unreachable().has_failed_recently(node, self.now())
     }
 
-    fn unreachable(&self) -> MutexGuard<'_, BTreeMap<NodeId, Duration>> {
+    fn unreachable(&self) -> MutexGuard<'_, UnreachableNodes> {
         self.0.unreachable.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -282,13 +278,14 @@ impl Forwarder {
             () = replaced => return Err(LOST),
         };
         match result {
-            Err(CallError::Unreachable { .. }) => self.unreachable().insert(leader, self.now()),
-            _ => self.unreachable().remove(&leader),
-        };
+            Err(CallError::Unreachable { .. }) => self.unreachable().record_failure(leader, self.now()),
+            _ => self.unreachable().record_success(leader),
+        }
         result.map_err(|error| match error {
             CallError::Lost { .. } => LOST,
             CallError::QueueFull { .. } => RequestError::Expired,
             CallError::Request(RequestError::Stopping) => self.no_leader(partition),
+            CallError::Unreachable { .. } if !self.unreachable().needs_warning(leader) => self.no_leader(partition),
             CallError::Unreachable { .. }
             | CallError::Request(RequestError::OtherCluster(_) | RequestError::Denied(_)) => {
                 // Raft uses another connection, which may still work. Then nothing else shows this fault.

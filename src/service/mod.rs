@@ -12,6 +12,7 @@ mod metrics;
 mod owners;
 #[cfg(test)]
 mod tests;
+mod unreachable;
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;

@@ -1,0 +1,71 @@
+//! The nodes to which the forwarder could not connect in its last attempt.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::limits;
+use crate::types::NodeId;
+
+/// How long a node counts as unreachable after a failed connection. The next attempt to connect ends within this time.
+const UNREACHABLE_FOR: Duration = limits::CONNECT_TIMEOUT.saturating_mul(3);
+/// Shorter failures are normal: a leader that stops may close its port before this node knows the next leader.
+const WARN_AFTER: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub struct UnreachableNodes(BTreeMap<NodeId, Failures>);
+
+/// The times of the failures since the node was last reached.
+struct Failures {
+    first: Duration,
+    last: Duration,
+}
+
+impl UnreachableNodes {
+    pub fn record_failure(&mut self, node: NodeId, now: Duration) {
+        self.0.entry(node).or_insert(Failures { first: now, last: now }).last = now;
+    }
+
+    pub fn record_success(&mut self, node: NodeId) {
+        self.0.remove(&node);
+    }
+
+    pub fn has_failed_recently(&self, node: NodeId, now: Duration) -> bool {
+        self.0
+            .get(&node)
+            .is_some_and(|failures| now < failures.last + UNREACHABLE_FOR)
+    }
+
+    pub fn needs_warning(&self, node: NodeId) -> bool {
+        self.0
+            .get(&node)
+            .is_some_and(|failures| failures.last >= failures.first + WARN_AFTER)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODE: NodeId = NodeId(2);
+
+    /// Symptom: the planned stop of a leader made other nodes warn that they cannot forward, although no call failed.
+    #[test]
+    fn short_failures_need_no_warning() {
+        let mut nodes = UnreachableNodes::default();
+        for stop in [WARN_AFTER, 60 * WARN_AFTER] {
+            nodes.record_failure(NODE, stop);
+            nodes.record_failure(NODE, stop + WARN_AFTER / 2);
+            assert!(!nodes.needs_warning(NODE));
+            nodes.record_success(NODE);
+        }
+    }
+
+    #[test]
+    fn a_lasting_fault_needs_a_warning_even_if_requests_are_rare() {
+        let (mut nodes, later) = (UnreachableNodes::default(), 60 * UNREACHABLE_FOR);
+        nodes.record_failure(NODE, Duration::ZERO);
+        assert!(!nodes.has_failed_recently(NODE, later));
+        nodes.record_failure(NODE, later);
+        assert!(nodes.has_failed_recently(NODE, later) && nodes.needs_warning(NODE));
+    }
+}
