@@ -155,6 +155,9 @@ pub const FETCH_TIME_MAX: Duration = Duration::from_secs(5);
 /// If the state store completes none of its writes for this time, the node reports that. The limit is high because
 /// one write can contain many rows. Requests do not wait for these writes.
 pub const STATE_WRITE_TIME_MAX: Duration = Duration::from_secs(30);
+/// If no write of a fact (`storage::Fact`) completes for this time, the disk counts as hung. Such a write is
+/// small, but it has two syncs, and may wait for the removal of old entries.
+pub const FACT_WRITE_TIME_MAX: Duration = Duration::from_secs(30);
 /// The maximum size of uncommitted entries at a leader, in bytes. Above it, proposals are refused as overloaded.
 pub const UNCOMMITTED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The maximum size of the recent entries that a partition keeps in memory for replicas that lack them. Older ones are

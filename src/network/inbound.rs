@@ -18,6 +18,7 @@ use super::{Gate, MessageSink, OwnNode, Roster};
 use crate::env::{FrameHandler, Refusal, RefusalReason};
 use crate::hlc::{Hlc, SharedHybridClock, TooFarAhead};
 use crate::limits;
+use crate::raft::Body;
 use crate::storage::{Fact, PeerLife, Remember};
 use crate::types::{ClusterId, NodeId, PastLife};
 use crate::wire::frame::cluster_hash;
@@ -181,6 +182,13 @@ impl Inbound {
                     self.sink.deliver(partition, message);
                 }
             }
+            Acceptance::Awaited if self.gate.is_open() => {
+                for (_, message) in frame.messages {
+                    if let Body::NodeHeartbeat(heartbeat) = message.body {
+                        self.sink.note_leader(peer, &heartbeat.led);
+                    }
+                }
+            }
             Acceptance::New => self.remember(peer, life),
             Acceptance::Known | Acceptance::Awaited => {}
         }
@@ -334,7 +342,7 @@ enum Acceptance {
     Known,
     /// The incarnation is new and must be stored. Its messages are dropped until then; Raft sends them again.
     New,
-    /// The incarnation is being written; handled like `New`.
+    /// The incarnation is being written. Its messages are dropped too, but they still show what the sender leads.
     Awaited,
     /// Another member refuses the disk of the sender, which may be an old copy. So nothing is stored about this
     /// incarnation: otherwise this node would refuse the true disk when it returns.

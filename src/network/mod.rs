@@ -36,7 +36,7 @@ pub use memory::MemoryNetwork;
 pub use peer::Peers;
 
 use crate::map::MapNode;
-use crate::raft::Message;
+use crate::raft::{Leadership, Message};
 use crate::types::{ClusterId, NodeId, PartitionId, PastLife};
 use crate::wire::FrameHeader;
 
@@ -44,6 +44,9 @@ use crate::wire::FrameHeader;
 pub trait MessageSink: Send + Sync {
     /// Receives one message. Never blocks; may drop the message.
     fn deliver(&self, partition: PartitionId, message: Message);
+    /// Receives what a peer says that it leads, while its messages are dropped because its incarnation is not stored
+    /// yet. So a node whose disk hangs can still forward requests to that peer.
+    fn note_leader(&self, _peer: NodeId, _led: &[Leadership]) {}
 }
 
 /// What a node says of itself in each frame. [`Gate`] adds the cluster id.

@@ -126,6 +126,14 @@ impl Directory {
                 (member.silent_ticks, member.impaired_until) = (0, 0);
             }
         }
+        drop(state);
+        self.record_leader(from, led);
+    }
+
+    /// Records only what a node leads. This does not count as its heartbeat.
+    pub fn record_leader(&self, from: NodeId, led: &[Leadership]) {
+        let mut state = self.lock();
+        let tick = state.tick;
         for &said in led {
             let claim = state.claims.get_mut(said.partition.0 as usize);
             let Some(claim) = claim.filter(|claim| claim.said.commit <= said.commit) else {

@@ -10,8 +10,8 @@ use crate::node::mailboxes::Mailboxes;
 use crate::node::roster::NodeRoster;
 use crate::partition::mailbox::{Inbox, LoopSender, Queues};
 use crate::partition::sleepers::Heartbeats;
-use crate::partition::{Event, Outbound};
-use crate::raft::{Body, Message, NodeHeartbeat};
+use crate::partition::{DiskWork, Event, Outbound};
+use crate::raft::{Body, Leadership, Message, NodeHeartbeat};
 use crate::types::{NodeId, PartitionId, Term};
 
 pub struct Exchange {
@@ -20,11 +20,17 @@ pub struct Exchange {
     loops: Vec<LoopSender>,
     pub roster: Arc<NodeRoster>,
     pub directory: Arc<Directory>,
+    fact_writes: Arc<DiskWork>,
 }
 
 impl Exchange {
     /// Also returns the inbox of each event loop.
-    pub fn new(config: &NodeConfig, event_loops: usize, roster: NodeRoster) -> (Arc<Self>, Vec<Inbox>) {
+    pub fn new(
+        config: &NodeConfig,
+        event_loops: usize,
+        roster: NodeRoster,
+        fact_writes: Arc<DiskWork>,
+    ) -> (Arc<Self>, Vec<Inbox>) {
         let queues = Queues::new(config.partitions as usize + 1, event_loops);
         let exchange = Self {
             own: config.node_id,
@@ -32,6 +38,7 @@ impl Exchange {
             loops: queues.senders,
             roster: roster.into(),
             directory: Directory::new(config).into(),
+            fact_writes,
         };
         (exchange.into(), queues.inboxes)
     }
@@ -79,6 +86,10 @@ impl MessageSink for Exchange {
             mailbox.deliver(message);
         }
     }
+
+    fn note_leader(&self, peer: NodeId, led: &[Leadership]) {
+        self.directory.record_leader(peer, led);
+    }
 }
 
 impl Outbound for Exchange {
@@ -98,7 +109,7 @@ impl Outbound for Exchange {
         if writes_hang {
             self.directory.record_hung_write();
         }
-        let disk_hangs = writes_hang || read_hangs;
+        let disk_hangs = writes_hang || read_hangs || self.fact_writes.hangs();
         self.directory.record(self.own, &led, disk_hangs);
         let moved = self.roster.next_moved(|node| self.directory.hears(node));
         let message = |to| {

@@ -25,7 +25,7 @@ use crate::node::roster::NodeRoster;
 use crate::node::{Node, NodeFailure, NodeHandle, Running, StartError, checks, housekeeping, ticker};
 use crate::partition::actor::{OnFailure, OnMembers};
 use crate::partition::snapshots::SnapshotShared;
-use crate::partition::{Failure, Fetcher, Shared, state_store_logger, time_writes};
+use crate::partition::{Failure, Fetcher, Shared, state_store_logger, time_facts, time_writes};
 use crate::raft::Membership;
 use crate::storage::{self, Fact, FailureHandler, Origin, PeerLife, Purpose, Remember, StorageError};
 use crate::types::{FeatureLevel, NodeId, PartitionId};
@@ -64,10 +64,11 @@ impl NodeBuilder {
         let gate = gate(&config, &opened, &failure);
         let (stop, stopped) = watch::channel(false);
         let hybrid = Arc::new(SharedHybridClock::new(Arc::clone(&env.clock)));
-        let known = KnownPeers::new(opened.peers, opened.remember, &gate, &hybrid);
+        let (remember, fact_writes) = time_facts(opened.remember, &env.clock);
+        let known = KnownPeers::new(opened.peers, remember, &gate, &hybrid);
         let peers = Peers::new(&env, &own, &gate, &hybrid);
         let roster = NodeRoster::new(&config, logged_map, peers, failure.clone());
-        let (exchange, inboxes) = Exchange::new(&config, env.event_loops, roster);
+        let (exchange, inboxes) = Exchange::new(&config, env.event_loops, roster, fact_writes);
         let (roster, mailboxes) = (Arc::clone(&exchange.roster), Arc::clone(&exchange.mailboxes));
         let on_map = on_map(&exchange, &known.remember, config.level, failure.clone());
         let machines = map::with_map(self.machines, mailboxes.system(), on_map);
@@ -115,12 +116,11 @@ impl NodeBuilder {
             metrics: self.metrics,
             failure,
         }));
-        let storage = opened.closed;
         let running = Running {
             stop,
             loops,
             listener,
-            storage,
+            storage: opened.closed,
         };
         Ok((Node { handle, running }, Tasks { env, exchange, stopped }))
     }

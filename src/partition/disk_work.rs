@@ -7,7 +7,8 @@ use crate::clock::Clock;
 use crate::limits;
 use crate::raft::Position;
 use crate::storage::{
-    Completion, InstallWrite, Loaded, StageWrite, StateSnapshot, StateStore, StateWrite, StorageError, VisitRow,
+    Completion, InstallWrite, Loaded, Remember, StageWrite, StateSnapshot, StateStore, StateWrite, StorageError,
+    VisitRow,
 };
 use crate::types::PartitionId;
 
@@ -50,6 +51,16 @@ impl DiskWork {
         in_flight.last_progress = self.clock.now();
     }
 
+    /// Begins a write that ends with the returned completion.
+    fn timed(self: &Arc<Self>, done: Completion) -> Completion {
+        let writes = Arc::clone(self);
+        writes.begin();
+        Box::new(move || {
+            writes.end();
+            done();
+        })
+    }
+
     /// The time since the last progress; zero if idle.
     pub(super) fn stalled_for(&self) -> Duration {
         match *self.lock() {
@@ -66,6 +77,15 @@ impl DiskWork {
     fn lock(&self) -> MutexGuard<'_, InFlight> {
         self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// A function that passes all facts to `remember`, and its writes in progress. While they hang, the node takes no
+/// messages from peers that have started since.
+#[must_use]
+pub fn time_facts(remember: Remember, clock: &Arc<dyn Clock>) -> (Remember, Arc<DiskWork>) {
+    let writes = DiskWork::new(clock, limits::FACT_WRITE_TIME_MAX);
+    let work = Arc::clone(&writes);
+    (Arc::new(move |fact, done| remember(fact, work.timed(done))), writes)
 }
 
 /// A store that passes all calls to `store`, and its writes in progress. No request waits for them, but if they hang,
@@ -104,24 +124,13 @@ struct TimedStateStore {
     writes: Arc<DiskWork>,
 }
 
-impl TimedStateStore {
-    fn timed(&self, done: Completion) -> Completion {
-        let writes = Arc::clone(&self.writes);
-        writes.begin();
-        Box::new(move || {
-            writes.end();
-            done();
-        })
-    }
-}
-
 impl StateStore for TimedStateStore {
     fn load(&self, partition: PartitionId, row: &mut VisitRow<'_>) -> Result<Loaded, StorageError> {
         self.store.load(partition, row)
     }
 
     fn write(&self, write: StateWrite) {
-        let done = self.timed(write.done);
+        let done = self.writes.timed(write.done);
         self.store.write(StateWrite { done, ..write });
     }
 
@@ -130,7 +139,7 @@ impl StateStore for TimedStateStore {
     }
 
     fn stage(&self, write: StageWrite) {
-        let done = self.timed(write.done);
+        let done = self.writes.timed(write.done);
         self.store.stage(StageWrite { done, ..write });
     }
 
@@ -139,7 +148,7 @@ impl StateStore for TimedStateStore {
     }
 
     fn install(&self, write: InstallWrite) {
-        let done = self.timed(write.done);
+        let done = self.writes.timed(write.done);
         self.store.install(InstallWrite { done, ..write });
     }
 }

@@ -7,11 +7,11 @@ use crate::admin::{AdminRequest, BackupStep};
 use crate::clock::paused;
 use crate::env::{Spawn, TokioSpawn};
 use crate::error::AdminError;
-use crate::limits::{BACKUP_COPIES_MAX, BACKUP_IDLE_MAX, STATE_WRITE_TIME_MAX};
+use crate::limits::{BACKUP_COPIES_MAX, BACKUP_IDLE_MAX, FACT_WRITE_TIME_MAX, STATE_WRITE_TIME_MAX};
 use crate::raft::Position;
 use crate::storage::memory::{self, MemoryState};
 use crate::storage::{
-    InstallWrite, Loaded, Opened, StageWrite, StateSnapshot, StateStore, StateWrite, StorageError, VisitRow,
+    Completion, InstallWrite, Loaded, Opened, StageWrite, StateSnapshot, StateStore, StateWrite, StorageError, VisitRow,
 };
 
 /// The environment and the settings of a single node in memory, with the paused time of tokio.
@@ -91,6 +91,70 @@ async fn a_node_whose_state_store_hangs_says_so_and_still_grants_locks() {
     clock.sleep(STATE_WRITE_TIME_MAX).await;
     assert!(!locks.node().disk_hangs());
     node.stop().await;
+}
+
+/// Keeps the completions of facts, as long as it is `Some`.
+type HeldFacts = Arc<Mutex<Option<Vec<Completion>>>>;
+
+/// Three nodes. Node 2 has restarted and leads, but node 3 cannot store its new incarnation.
+async fn restart_while_facts_hang(clock: &Arc<dyn Clock>) -> ([Node; 3], HeldFacts) {
+    let (network, held) = (MemoryNetwork::default(), HeldFacts::default());
+    let voters = (1..=3).map(|id| (NodeId(id), format!("node-{id}:1"))).collect();
+    let [one, two, three] = [(); 3].map(|()| Env {
+        clock: Arc::clone(clock),
+        ..Env::memory(&network).unwrap()
+    });
+    let node = |id, env: &Env| builder(env.clone(), NodeConfig::voter(NodeId(id), &voters), FencingToken(1));
+    let facts = Arc::clone(&held);
+    let remember = Arc::new(move |_, done: Completion| match &mut *facts.lock().unwrap() {
+        Some(held) => held.push(done),
+        None => done(),
+    });
+    let third = node(3, &three).storage(move |identity, _| {
+        Ok(Opened {
+            remember,
+            ..memory::open(&three, identity)
+        })
+    });
+    let (first, second, third) = tokio::try_join!(node(1, &one).start(), node(2, &two).start(), third.start()).unwrap();
+    clock.sleep(Duration::from_secs(5)).await;
+    *held.lock().unwrap() = Some(Vec::new());
+    second.stop().await;
+    let second = node(2, &two).start().await.unwrap();
+    clock.sleep(Duration::from_secs(5)).await;
+    // Node 3 cannot hand over to node 2 directly. A node that does not lead refuses.
+    for (from, to) in [(&third, 1), (&first, 2)] {
+        let transfer = AdminRequest::TransferLeader(PartitionId(0), Some(NodeId(to)));
+        let _ = from.handle().administer(transfer).await;
+        clock.sleep(Duration::from_secs(2)).await;
+    }
+    assert_eq!(second.handle().leader(PartitionId(0)), Some(NodeId(2)));
+    ([first, second, third], held)
+}
+
+/// Symptom: a node whose disk hung could not forward requests to nodes that had started since then.
+#[tokio::test(start_paused = true)]
+async fn a_node_knows_a_leader_whose_incarnation_it_cannot_store_but_does_not_follow_it() {
+    let (nodes, _held) = restart_while_facts_hang(&paused::clock()).await;
+    assert_eq!(nodes[2].handle().leader(PartitionId(0)), Some(NodeId(2)));
+    let last = |node: &Node| node.handle().status().partitions[0].last;
+    assert!(last(&nodes[2]) < last(&nodes[1]));
+}
+
+/// Symptom: the writes to `log.redb` hung, but the node looked healthy, and the status blamed another one.
+#[tokio::test(start_paused = true)]
+async fn a_node_that_cannot_store_facts_is_impaired() {
+    let clock = paused::clock();
+    let (nodes, held) = restart_while_facts_hang(&clock).await;
+    let (first, third) = (nodes[0].handle(), nodes[2].handle());
+    assert!(!third.disk_hangs(), "a slow write is no reason");
+    clock.sleep(FACT_WRITE_TIME_MAX).await;
+    assert!(third.disk_hangs() && !first.is_live(third.id()));
+
+    let facts = held.lock().unwrap().take().unwrap();
+    facts.into_iter().for_each(|done| done());
+    clock.sleep(Duration::from_secs(2)).await;
+    assert!(!third.disk_hangs() && first.is_live(third.id()));
 }
 
 /// Keeps the threads of backups, as if the disk blocked them.
