@@ -14,8 +14,8 @@ mod data_dir;
 mod descriptors;
 #[path = "cluster/dev.rs"]
 mod dev;
-#[path = "cluster/disk_full.rs"]
-mod disk_full;
+#[path = "cluster/disk_faults.rs"]
+mod disk_faults;
 #[path = "cluster/election.rs"]
 mod election;
 #[path = "cluster/etcd.rs"]

@@ -9,6 +9,7 @@ mod join;
 mod leaders;
 mod security;
 mod start;
+mod watchdog;
 
 use std::io::Read;
 use std::net::SocketAddr;
@@ -118,14 +119,18 @@ async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> 
     let security = security::start(&config, &mut signals, warnings.clone())?;
     let credentials = security.credentials.clone();
     let network = GrpcNetwork::new(security, config.peer_protocol);
-    let env = seams::node_env(network.clone(), &config.data_dir)?;
-    let config = with_stored(config, &env).await?;
-    advise_on_address(&config.node);
-    let announcing = discover::announcing(&config)?;
-    let node = tokio::select! {
+    let starting = watchdog::guard(config.data_dir.clone(), async {
+        let env = seams::node_env(network.clone(), &config.data_dir)?;
+        let config = with_stored(config, &env).await?;
+        advise_on_address(&config.node);
+        let announcing = discover::announcing(&config)?;
+        let node = start::start(env, &config, &credentials).await?;
+        Ok::<_, Failure>((node, config, announcing))
+    });
+    let (node, config, announcing) = tokio::select! {
         biased;
         _ = signals.next() => return Ok(Exit::Yes),
-        node = start::start(env, &config, &credentials) => node?,
+        started = starting => started?,
     };
     let clients = match Clients::listen(&config, &node, network, warnings.findings.subscribe()).await {
         Ok(clients) => clients,

@@ -1,5 +1,6 @@
-//! A full disk: the node reports it and stops, and acknowledged locks are still there when there is space again.
+//! A disk that is full or hangs: the node reports it, and no acknowledged lock is lost.
 
+use std::process::Command;
 use std::time::Duration;
 
 use kapu::types::NodeId;
@@ -7,6 +8,7 @@ use kapu::types::NodeId;
 use crate::harness::Cluster;
 use crate::ledger::Ledger;
 use crate::load::Load;
+use crate::process::{run, until};
 
 /// Enough to start, but not enough for the load.
 const DISK_BLOCKS: u32 = 1024;
@@ -34,4 +36,17 @@ async fn a_node_on_a_full_disk_stops_with_code_74_and_nothing_acknowledged_is_lo
     cluster.start_node(node);
     cluster.ready().await;
     ledger.check(&cluster.client().await).await;
+}
+
+/// Symptom: a node on a disk that hung logged nothing at its start, and only SIGKILL ended it.
+#[tokio::test]
+async fn a_start_that_hangs_says_so_and_ends_after_a_signal() {
+    let (mut cluster, id) = (Cluster::start(1).await, NodeId(1));
+    cluster.kill(id);
+    // Each start reads this file, and the read of a named pipe blocks.
+    let pipe = cluster.data_dir(id).join("old-nodes");
+    assert!(run(Command::new("mkfifo").arg(pipe)).await.status.success());
+    cluster.start_node(id);
+    until("a warning", async || cluster.log(id).find("whether the disk hangs")).await;
+    assert_eq!(cluster.terminate(id).await, Some(0));
 }
