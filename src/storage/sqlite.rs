@@ -256,7 +256,19 @@ fn number(value: u64) -> i64 {
 fn from_sqlite(file: &str, error: &rusqlite::Error) -> StorageError {
     let (file, reason) = (file.to_owned(), error.to_string());
     match error.sqlite_error_code() {
-        Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => StorageError::Corrupt { file, reason },
+        Some(ErrorCode::NotADatabase) => StorageError::Corrupt { file, reason },
+        // SQLite turns EIO into this code. Only `unsafe` code could ask it for the error of the system.
+        Some(ErrorCode::DatabaseCorrupt) => {
+            let reason = format!(
+                "{reason}. SQLite says the same if a read has failed, so first check the disk (`dmesg`), and start the node again. Follow the next \
+                 steps only if the disk works and this error remains"
+            );
+            StorageError::Corrupt { file, reason }
+        }
+        Some(ErrorCode::SystemIoFailure) => {
+            let reason = format!("{reason}; check whether the disk is full or broken");
+            StorageError::Io { file, reason }
+        }
         // The other program is not kapu: a second node fails earlier, at the lock of `log.redb`.
         Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => {
             let reason = format!("{reason}; end the other program that has opened it, for example sqlite3");

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::DirBuilder;
+use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
@@ -192,7 +193,10 @@ impl OldCluster<'_> {
         let addresses = self.addresses().into_iter().map(|address| (address, None)).collect();
         let created = DirBuilder::new().recursive(true).mode(0o700).create(data_dir);
         created.and_then(|()| store(data_dir, &addresses)).map_err(|error| {
-            let advice = "it must belong to the user of the node, who runs this command";
+            let advice = match error.kind() {
+                ErrorKind::PermissionDenied => "it must belong to the user of the node, who runs this command",
+                _ => "check --data-dir, and whether its disk is full or broken",
+            };
             Failure::new(
                 Exit::No,
                 format_args!("cannot write to {}: {error}; {advice}", data_dir.display()),
