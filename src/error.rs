@@ -108,7 +108,7 @@ pub enum RequestError {
     #[error("this node is stopping")]
     Stopping,
     /// Indefinite: the request may or may not take effect.
-    #[error("unknown whether the request takes effect: {0}")]
+    #[error("unknown whether the request takes effect: {0}; send the same request again")]
     Unknown(&'static str),
 }
 
