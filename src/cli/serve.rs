@@ -98,7 +98,11 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     #[cfg(feature = "otlp")]
     let _export = super::otlp::Export::start("kapu", Some(&config.node.client_address));
     let runtime = build_runtime(config.threads)?;
-    let result = runtime.block_on(serve(config, with_parent));
+    let result = runtime.block_on(async {
+        // This comes first. Otherwise an early signal could reach only the watchdog.
+        let signals = Signals::catch()?;
+        watchdog::guard(serve(config, signals, with_parent)).await
+    });
     runtime.shutdown_background();
     result
 }
@@ -112,25 +116,20 @@ fn build_runtime(threads: usize) -> Result<tokio::runtime::Runtime, Failure> {
     built.map_err(|error| Failure::new(Exit::No, format_args!("cannot start a runtime: {error}")))
 }
 
-async fn serve(config: ServeConfig, with_parent: bool) -> Result<Exit, Failure> {
-    let mut signals = Signals::catch()?;
+async fn serve(config: ServeConfig, mut signals: Signals, with_parent: bool) -> Result<Exit, Failure> {
     let parent_gone = parent_gone(with_parent);
     let warnings = Warnings::default();
     let security = security::start(&config, &mut signals, warnings.clone())?;
     let credentials = security.credentials.clone();
     let network = GrpcNetwork::new(security, config.peer_protocol);
-    let starting = watchdog::guard(config.data_dir.clone(), async {
-        let env = seams::node_env(network.clone(), &config.data_dir)?;
-        let config = with_stored(config, &env).await?;
-        advise_on_address(&config.node);
-        let announcing = discover::announcing(&config)?;
-        let node = start::start(env, &config, &credentials).await?;
-        Ok::<_, Failure>((node, config, announcing))
-    });
-    let (node, config, announcing) = tokio::select! {
+    let env = seams::node_env(network.clone(), &config.data_dir)?;
+    let config = with_stored(config, &env).await?;
+    advise_on_address(&config.node);
+    let announcing = discover::announcing(&config)?;
+    let node = tokio::select! {
         biased;
         _ = signals.next() => return Ok(Exit::Yes),
-        started = starting => started?,
+        node = start::start(env, &config, &credentials) => node?,
     };
     let clients = match Clients::listen(&config, &node, network, warnings.findings.subscribe()).await {
         Ok(clients) => clients,

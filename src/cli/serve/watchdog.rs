@@ -1,8 +1,6 @@
-//! Reports a start that is blocked by the disk, and lets a signal end it.
+//! Reports that the main thread is blocked, and then lets a signal end the process.
 //!
-//! The start reads and writes the data directory on the main thread, which handles no signals in that time.
-
-use std::path::{Path, PathBuf};
+//! The main thread uses the disk while the node starts. It handles no signals in that time.
 
 use tokio::sync::watch;
 
@@ -13,50 +11,53 @@ use crate::cli::signals::Signals;
 use crate::cli::stderr;
 use crate::clock::{Clock as _, SystemClock};
 
-/// Runs `start`, while another thread checks that it does not block for longer than [`STOP_MAX`] at a time. It may
-/// wait for other nodes as long as it needs.
-pub async fn guard<T>(data_dir: PathBuf, start: impl Future<Output = T>) -> T {
-    let (heartbeat, heartbeats) = watch::channel(());
+/// The main thread should check in this often within [`STOP_MAX`]. The watchdog counts the missed times, so a pause of
+/// the whole process counts only once.
+const CHECKS: u32 = 10;
+
+/// Runs `work`, while another thread checks that it does not block for longer than [`STOP_MAX`] at a time.
+pub async fn guard<T>(work: impl Future<Output = T>) -> T {
+    let (alive, is_alive) = watch::channel(());
     // If the system has no resources for this thread, the start fails too, and reports that.
     #[expect(clippy::disallowed_methods, reason = "a task of the runtime could be blocked")]
     let _ = std::thread::Builder::new()
         .name("watchdog".to_owned())
-        .spawn(move || build_runtime(1)?.block_on(check(&data_dir, heartbeats)));
-    tokio::pin!(start);
+        .spawn(move || build_runtime(1)?.block_on(watch_main_thread(is_alive)));
+    tokio::pin!(work);
     loop {
         tokio::select! {
             biased;
-            result = &mut start => return result,
-            () = SystemClock.sleep(STOP_MAX / 10) => heartbeat.send_replace(()),
+            result = &mut work => return result,
+            () = SystemClock.sleep(STOP_MAX / CHECKS) => alive.send_replace(()),
         }
     }
 }
 
-/// Returns when the start has ended.
-async fn check(data_dir: &Path, mut heartbeats: watch::Receiver<()>) -> Result<(), Failure> {
+/// Returns when the work has ended. A signal that came before the warning takes effect right after it.
+async fn watch_main_thread(mut is_alive: watch::Receiver<()>) -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
+    // SIGHUP may only ask for a reload.
     drop(signals.take_hangups()?);
-    let mut is_blocked = false;
+    let mut missed = 0;
     loop {
         tokio::select! {
             biased;
-            heartbeat = heartbeats.changed() => match heartbeat {
-                Ok(()) => is_blocked = false,
+            result = is_alive.changed() => match result {
+                Ok(()) => missed = 0,
                 Err(_ended) => return Ok(()),
             },
-            () = SystemClock.sleep(STOP_MAX), if !is_blocked => {
-                is_blocked = true;
-                tracing::warn!(
-                    "still opening the data directory {} after {STOP_MAX:?}. That is normal with millions of locks; otherwise check whether the disk \
-                     hangs (`dmesg`)",
-                    data_dir.display()
-                );
-            }
-            _ = signals.next(), if is_blocked => {
-                note("a signal ends the unfinished start. No acknowledged request is lost");
+            () = SystemClock.sleep(STOP_MAX / CHECKS), if missed < CHECKS => missed += 1,
+            _ = signals.next(), if missed == CHECKS => {
+                note("stopping immediately, because the main thread is blocked. No acknowledged request is lost");
                 stderr::flush();
                 std::process::exit(Exit::Yes.code().into());
             }
+        }
+        if missed == CHECKS {
+            tracing::warn!(
+                "the main thread has been blocked for {STOP_MAX:?}. That is normal during a start with millions of locks; otherwise check whether the \
+                 disk hangs (`dmesg`)"
+            );
         }
     }
 }
