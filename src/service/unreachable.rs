@@ -10,11 +10,14 @@ use crate::types::NodeId;
 const UNREACHABLE_FOR: Duration = limits::CONNECT_TIMEOUT.saturating_mul(3);
 /// Shorter failures are normal: a leader that stops may close its port before this node knows the next leader.
 const WARN_AFTER: Duration = Duration::from_secs(1);
+/// After this time without a failure, the next one counts as a new fault. There may be no success between two restarts
+/// of a node, because many clients go to the leaders directly.
+const FORGET_AFTER: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub struct UnreachableNodes(BTreeMap<NodeId, Failures>);
 
-/// The times of the failures since the node was last reached.
+/// The times of the failures of one fault.
 struct Failures {
     first: Duration,
     last: Duration,
@@ -22,6 +25,7 @@ struct Failures {
 
 impl UnreachableNodes {
     pub fn record_failure(&mut self, node: NodeId, now: Duration) {
+        self.0.retain(|_, failures| now < failures.last + FORGET_AFTER);
         self.0.entry(node).or_insert(Failures { first: now, last: now }).last = now;
     }
 
@@ -52,20 +56,21 @@ mod tests {
     #[test]
     fn short_failures_need_no_warning() {
         let mut nodes = UnreachableNodes::default();
-        for stop in [WARN_AFTER, 60 * WARN_AFTER] {
+        for stop in [WARN_AFTER, 2 * FORGET_AFTER] {
             nodes.record_failure(NODE, stop);
             nodes.record_failure(NODE, stop + WARN_AFTER / 2);
             assert!(!nodes.needs_warning(NODE));
-            nodes.record_success(NODE);
         }
     }
 
     #[test]
     fn a_lasting_fault_needs_a_warning_even_if_requests_are_rare() {
-        let (mut nodes, later) = (UnreachableNodes::default(), 60 * UNREACHABLE_FOR);
+        let (mut nodes, later) = (UnreachableNodes::default(), FORGET_AFTER / 2);
         nodes.record_failure(NODE, Duration::ZERO);
         assert!(!nodes.has_failed_recently(NODE, later));
         nodes.record_failure(NODE, later);
         assert!(nodes.has_failed_recently(NODE, later) && nodes.needs_warning(NODE));
+        nodes.record_success(NODE);
+        assert!(!nodes.needs_warning(NODE));
     }
 }
