@@ -1,8 +1,10 @@
 //! Connects the partitions of a node with its network and with the cluster map.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use crate::config::NodeConfig;
+use crate::limits;
 use crate::map::{Assignment, ClusterMap};
 use crate::network::MessageSink;
 use crate::node::directory::Directory;
@@ -21,6 +23,8 @@ pub struct Exchange {
     pub roster: Arc<NodeRoster>,
     pub directory: Arc<Directory>,
     fact_writes: Arc<DiskWork>,
+    /// The number of ticks at which these writes hung.
+    hung_ticks: AtomicU32,
 }
 
 impl Exchange {
@@ -39,6 +43,7 @@ impl Exchange {
             roster: roster.into(),
             directory: Directory::new(config).into(),
             fact_writes,
+            hung_ticks: AtomicU32::default(),
         };
         (exchange.into(), queues.inboxes)
     }
@@ -48,6 +53,24 @@ impl Exchange {
         let (writes_hang, impaired) = (self.directory.own_writes_hang(), self.directory.impaired());
         for event_loop in &self.loops {
             event_loop.tick(writes_hang, impaired.clone());
+        }
+        // A partition serves no requests during a transfer, so there is a pause between two attempts.
+        if self.fact_writes.hangs()
+            && self
+                .hung_ticks
+                .fetch_add(1, Relaxed)
+                .is_multiple_of(limits::BALANCE_TICKS)
+        {
+            self.ask_leaders_to_hand_over();
+        }
+    }
+
+    fn ask_leaders_to_hand_over(&self) {
+        let partitions = self.directory.reports().into_iter().zip(self.mailboxes.all());
+        let led = partitions.filter(|(report, _)| report.is_some_and(|report| report.leader == self.own));
+        // The system partition is the last one, and the most urgent.
+        for (_, mailbox) in led.rev().take(limits::WAKES_MAX) {
+            mailbox.push(Event::FactsHang);
         }
     }
 

@@ -61,6 +61,13 @@ impl Core {
         successor.is_some_and(|successor| self.raft.transfer_leader_to(successor.node))
     }
 
+    /// Starts such a transfer only to a voter that is not impaired. So the leadership does not go back and forth.
+    pub(super) fn hand_over_to_healthy_voter(&mut self) {
+        let members = self.raft.membership().members().keys().copied();
+        let healthy: Vec<_> = members.filter(|node| !self.raft.is_impaired(*node)).collect();
+        self.begin_retirement(&healthy);
+    }
+
     /// Whether a follower is live and almost up to date.
     fn is_close(&self, follower: &FollowerStatus) -> bool {
         let last = self.raft.log().last().index;

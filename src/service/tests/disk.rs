@@ -96,6 +96,13 @@ async fn a_node_whose_state_store_hangs_says_so_and_still_grants_locks() {
 /// Keeps the completions of facts, as long as it is `Some`.
 type HeldFacts = Arc<Mutex<Option<Vec<Completion>>>>;
 
+/// Does nothing unless `from` leads.
+async fn transfer(clock: &Arc<dyn Clock>, from: &Node, to: u64) {
+    let request = AdminRequest::TransferLeader(PartitionId(0), Some(NodeId(to)));
+    let _ = from.handle().administer(request).await;
+    clock.sleep(Duration::from_secs(2)).await;
+}
+
 /// Three nodes. Node 2 has restarted and leads, but node 3 cannot store its new incarnation.
 async fn restart_while_facts_hang(clock: &Arc<dyn Clock>) -> ([Node; 3], HeldFacts) {
     let (network, held) = (MemoryNetwork::default(), HeldFacts::default());
@@ -122,12 +129,9 @@ async fn restart_while_facts_hang(clock: &Arc<dyn Clock>) -> ([Node; 3], HeldFac
     second.stop().await;
     let second = node(2, &two).start().await.unwrap();
     clock.sleep(Duration::from_secs(5)).await;
-    // Node 3 cannot hand over to node 2 directly. A node that does not lead refuses.
-    for (from, to) in [(&third, 1), (&first, 2)] {
-        let transfer = AdminRequest::TransferLeader(PartitionId(0), Some(NodeId(to)));
-        let _ = from.handle().administer(transfer).await;
-        clock.sleep(Duration::from_secs(2)).await;
-    }
+    // Node 3 cannot hand over to node 2 directly.
+    transfer(clock, &third, 1).await;
+    transfer(clock, &first, 2).await;
     assert_eq!(second.handle().leader(PartitionId(0)), Some(NodeId(2)));
     ([first, second, third], held)
 }
@@ -143,13 +147,17 @@ async fn a_node_knows_a_leader_whose_incarnation_it_cannot_store_but_does_not_fo
 
 /// Symptom: the writes to `log.redb` hung, but the node looked healthy, and the status blamed another one.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_cannot_store_facts_is_impaired() {
+async fn a_node_that_cannot_store_facts_is_impaired_and_hands_over() {
     let clock = paused::clock();
     let (nodes, held) = restart_while_facts_hang(&clock).await;
     let (first, third) = (nodes[0].handle(), nodes[2].handle());
+    transfer(&clock, &nodes[1], 1).await;
+    transfer(&clock, &nodes[0], 3).await;
     assert!(!third.disk_hangs(), "a slow write is no reason");
+    assert_eq!(first.leader(PartitionId(0)), Some(third.id()));
     clock.sleep(FACT_WRITE_TIME_MAX).await;
     assert!(third.disk_hangs() && !first.is_live(third.id()));
+    assert_ne!(first.leader(PartitionId(0)).unwrap(), third.id());
 
     let facts = held.lock().unwrap().take().unwrap();
     facts.into_iter().for_each(|done| done());
