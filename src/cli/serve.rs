@@ -99,7 +99,7 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     let _export = super::otlp::Export::start("kapu", Some(&config.node.client_address));
     let runtime = build_runtime(config.threads)?;
     let result = runtime.block_on(async {
-        // This comes first. Otherwise an early signal could reach only the watchdog.
+        // Subscribe before the watchdog does; otherwise `serve` could miss an early signal.
         let signals = Signals::catch()?;
         watchdog::guard(serve(config, signals, with_parent)).await
     });

@@ -185,7 +185,7 @@ impl Inbound {
             Acceptance::Awaited if self.gate.is_open() => {
                 for (_, message) in frame.messages {
                     if let Body::NodeHeartbeat(heartbeat) = message.body {
-                        self.sink.note_leader(peer, &heartbeat.led);
+                        self.sink.record_leaderships(peer, &heartbeat.led);
                     }
                 }
             }

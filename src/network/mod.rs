@@ -46,7 +46,7 @@ pub trait MessageSink: Send + Sync {
     fn deliver(&self, partition: PartitionId, message: Message);
     /// Receives what a peer says that it leads, while its messages are dropped because its incarnation is not stored
     /// yet. So a node whose disk hangs can still forward requests to that peer.
-    fn note_leader(&self, _peer: NodeId, _led: &[Leadership]) {}
+    fn record_leaderships(&self, peer: NodeId, led: &[Leadership]);
 }
 
 /// What a node says of itself in each frame. [`Gate`] adds the cluster id.

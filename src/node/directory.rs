@@ -12,6 +12,7 @@ use tokio::sync::watch;
 
 use crate::clock::millis;
 use crate::config::NodeConfig;
+use crate::limits;
 use crate::map::{ClusterMap, Health, Report};
 use crate::raft::Leadership;
 use crate::types::{NodeId, PartitionId, Term};
@@ -127,11 +128,11 @@ impl Directory {
             }
         }
         drop(state);
-        self.record_leader(from, led);
+        self.record_leaderships(from, led);
     }
 
     /// Records only what a node leads. This does not count as its heartbeat.
-    pub fn record_leader(&self, from: NodeId, led: &[Leadership]) {
+    pub fn record_leaderships(&self, from: NodeId, led: &[Leadership]) {
         let mut state = self.lock();
         let tick = state.tick;
         for &said in led {
@@ -153,6 +154,17 @@ impl Directory {
         let state = self.lock();
         let claim = state.claims.get(partition.0 as usize)?;
         (state.tick < claim.until).then_some((claim.leader, claim.said.commit.term))
+    }
+
+    /// The numbers of some partitions that this node leads. Each has its turn once in [`limits::BALANCE_TICKS`].
+    pub fn own_leaders_in_turn(&self) -> Vec<usize> {
+        let (state, period) = (self.lock(), u64::from(limits::BALANCE_TICKS));
+        let claims = state.claims.iter().enumerate();
+        claims
+            .filter(|(number, _)| *number as u64 % period == state.tick % period)
+            .filter(|(_, claim)| claim.leader == self.own && state.tick < claim.until)
+            .map(|(number, _)| number)
+            .collect()
     }
 
     /// Notifies when the partition has a new leader. `None` if the partition does not exist.

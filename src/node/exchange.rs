@@ -1,10 +1,8 @@
 //! Connects the partitions of a node with its network and with the cluster map.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use crate::config::NodeConfig;
-use crate::limits;
 use crate::map::{Assignment, ClusterMap};
 use crate::network::MessageSink;
 use crate::node::directory::Directory;
@@ -23,8 +21,6 @@ pub struct Exchange {
     pub roster: Arc<NodeRoster>,
     pub directory: Arc<Directory>,
     fact_writes: Arc<DiskWork>,
-    /// The number of ticks at which these writes hung.
-    hung_ticks: AtomicU32,
 }
 
 impl Exchange {
@@ -43,7 +39,6 @@ impl Exchange {
             roster: roster.into(),
             directory: Directory::new(config).into(),
             fact_writes,
-            hung_ticks: AtomicU32::default(),
         };
         (exchange.into(), queues.inboxes)
     }
@@ -54,23 +49,11 @@ impl Exchange {
         for event_loop in &self.loops {
             event_loop.tick(writes_hang, impaired.clone());
         }
-        // A partition serves no requests during a transfer, so there is a pause between two attempts.
-        if self.fact_writes.hangs()
-            && self
-                .hung_ticks
-                .fetch_add(1, Relaxed)
-                .is_multiple_of(limits::BALANCE_TICKS)
-        {
-            self.ask_leaders_to_hand_over();
-        }
-    }
-
-    fn ask_leaders_to_hand_over(&self) {
-        let partitions = self.directory.reports().into_iter().zip(self.mailboxes.all());
-        let led = partitions.filter(|(report, _)| report.is_some_and(|report| report.leader == self.own));
-        // The system partition is the last one, and the most urgent.
-        for (_, mailbox) in led.rev().take(limits::WAKES_MAX) {
-            mailbox.push(Event::FactsHang);
+        // Sleeping leaders get no ticks, but they must hand over too.
+        if self.fact_writes.hangs() {
+            for number in self.directory.own_leaders_in_turn() {
+                self.mailboxes.all()[number].push(Event::FactWritesHang);
+            }
         }
     }
 
@@ -110,8 +93,8 @@ impl MessageSink for Exchange {
         }
     }
 
-    fn note_leader(&self, peer: NodeId, led: &[Leadership]) {
-        self.directory.record_leader(peer, led);
+    fn record_leaderships(&self, peer: NodeId, led: &[Leadership]) {
+        self.directory.record_leaderships(peer, led);
     }
 }
 

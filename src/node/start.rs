@@ -25,7 +25,7 @@ use crate::node::roster::NodeRoster;
 use crate::node::{Node, NodeFailure, NodeHandle, Running, StartError, checks, housekeeping, ticker};
 use crate::partition::actor::{OnFailure, OnMembers};
 use crate::partition::snapshots::SnapshotShared;
-use crate::partition::{Failure, Fetcher, Shared, state_store_logger, time_facts, time_writes};
+use crate::partition::{Failure, Fetcher, Shared, state_store_logger, time_fact_writes, time_state_writes};
 use crate::raft::Membership;
 use crate::storage::{self, Fact, FailureHandler, Origin, PeerLife, Purpose, Remember, StorageError};
 use crate::types::{FeatureLevel, NodeId, PartitionId};
@@ -64,7 +64,7 @@ impl NodeBuilder {
         let gate = gate(&config, &opened, &failure);
         let (stop, stopped) = watch::channel(false);
         let hybrid = Arc::new(SharedHybridClock::new(Arc::clone(&env.clock)));
-        let (remember, fact_writes) = time_facts(opened.remember, &env.clock);
+        let (remember, fact_writes) = time_fact_writes(opened.remember, &env.clock);
         let known = KnownPeers::new(opened.peers, remember, &gate, &hybrid);
         let peers = Peers::new(&env, &own, &gate, &hybrid);
         let roster = NodeRoster::new(&config, logged_map, peers, failure.clone());
@@ -73,7 +73,7 @@ impl NodeBuilder {
         let on_map = on_map(&exchange, &known.remember, config.level, failure.clone());
         let machines = map::with_map(self.machines, mailboxes.system(), on_map);
         let (inbound, listener) = listen(&env, &config, own.clone(), known, &exchange, &stopped).await?;
-        let (state, state_writes) = time_writes(opened.state, &env.clock);
+        let (state, state_writes) = time_state_writes(opened.state, &env.clock);
         let shared = Shared {
             clock: Arc::clone(&env.clock),
             hybrid,

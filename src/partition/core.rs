@@ -245,7 +245,7 @@ impl Core {
                 }
             }
             Event::FetchHangs => self.raft.tick_hung_fetch(),
-            Event::FactsHang => self.hand_over_to_healthy_voter(),
+            Event::FactWritesHang => self.hand_over_to_healthy_voter(),
             Event::StateSaved(mark) => self.state_saved(mark),
             Event::Propose { command, reply } => self.commands.push_back((command, reply)),
             Event::Query { query, reply } => self.questions.push((Question::Query(query), reply)),

@@ -79,10 +79,9 @@ impl DiskWork {
     }
 }
 
-/// A function that passes all facts to `remember`, and its writes in progress. While they hang, the node takes no
-/// messages from peers that have started since.
+/// Wraps `remember` to time its writes. Returns the wrapper and the timer.
 #[must_use]
-pub fn time_facts(remember: Remember, clock: &Arc<dyn Clock>) -> (Remember, Arc<DiskWork>) {
+pub fn time_fact_writes(remember: Remember, clock: &Arc<dyn Clock>) -> (Remember, Arc<DiskWork>) {
     let writes = DiskWork::new(clock, limits::FACT_WRITE_TIME_MAX);
     let work = Arc::clone(&writes);
     (Arc::new(move |fact, done| remember(fact, work.timed(done))), writes)
@@ -91,7 +90,7 @@ pub fn time_facts(remember: Remember, clock: &Arc<dyn Clock>) -> (Remember, Arc<
 /// A store that passes all calls to `store`, and its writes in progress. No request waits for them, but if they hang,
 /// the log grows.
 #[must_use]
-pub fn time_writes(store: Arc<dyn StateStore>, clock: &Arc<dyn Clock>) -> (Arc<dyn StateStore>, Arc<DiskWork>) {
+pub fn time_state_writes(store: Arc<dyn StateStore>, clock: &Arc<dyn Clock>) -> (Arc<dyn StateStore>, Arc<DiskWork>) {
     let writes = DiskWork::new(clock, limits::STATE_WRITE_TIME_MAX);
     (
         Arc::new(TimedStateStore {
@@ -102,8 +101,8 @@ pub fn time_writes(store: Arc<dyn StateStore>, clock: &Arc<dyn Clock>) -> (Arc<d
     )
 }
 
-/// Returns a function to call periodically. It logs once when the `writes` of [`time_writes`] start to hang, and once
-/// when they complete again.
+/// Returns a function to call periodically. It logs once when the `writes` of [`time_state_writes`] start to hang, and
+/// once when they complete again.
 pub fn state_store_logger(writes: Arc<DiskWork>) -> impl FnMut() {
     let mut has_hung = false;
     move || {

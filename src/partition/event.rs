@@ -42,8 +42,8 @@ pub enum Event {
     },
     /// The node has waited too long for such a read, of any partition. It comes with each tick.
     FetchHangs,
-    /// The node cannot store facts, so it does not hear peers that have started since. Another node should lead.
-    FactsHang,
+    /// The node cannot store facts, so it drops the messages of each peer that starts. Another node should lead.
+    FactWritesHang,
     /// The rows of the state are durable up to this mark.
     StateSaved(StateMark),
     /// A caller proposes a command.

@@ -279,7 +279,7 @@ impl Forwarder {
         };
         match result {
             Err(CallError::Unreachable { .. }) => self.unreachable().record_failure(leader, self.now()),
-            _ => self.unreachable().record_success(leader),
+            _ => self.unreachable().forget(leader),
         }
         result.map_err(|error| match error {
             CallError::Lost { .. } => LOST,

@@ -17,7 +17,7 @@ const FORGET_AFTER: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub struct UnreachableNodes(BTreeMap<NodeId, Failures>);
 
-/// The times of the failures of one fault.
+/// The times of the first and the last failed connection in a series.
 struct Failures {
     first: Duration,
     last: Duration,
@@ -29,7 +29,7 @@ impl UnreachableNodes {
         self.0.entry(node).or_insert(Failures { first: now, last: now }).last = now;
     }
 
-    pub fn record_success(&mut self, node: NodeId) {
+    pub fn forget(&mut self, node: NodeId) {
         self.0.remove(&node);
     }
 
@@ -70,7 +70,7 @@ mod tests {
         assert!(!nodes.has_failed_recently(NODE, later));
         nodes.record_failure(NODE, later);
         assert!(nodes.has_failed_recently(NODE, later) && nodes.needs_warning(NODE));
-        nodes.record_success(NODE);
+        nodes.forget(NODE);
         assert!(!nodes.needs_warning(NODE));
     }
 }

@@ -1,6 +1,7 @@
 //! Reports that the main thread is blocked, and then lets a signal end the process.
 //!
-//! The main thread uses the disk while the node starts. It handles no signals in that time.
+//! The main thread uses the disk during and shortly after the start. It handles no signals in that time. The limit is
+//! [`STOP_MAX`], so that a signal ends a blocked node as fast as any other.
 
 use tokio::sync::watch;
 
@@ -11,8 +12,8 @@ use crate::cli::signals::Signals;
 use crate::cli::stderr;
 use crate::clock::{Clock as _, SystemClock};
 
-/// The main thread should check in this often within [`STOP_MAX`]. The watchdog counts the missed times, so a pause of
-/// the whole process counts only once.
+/// The number of missed checks before the warning. Checks are counted instead of time, so a paused process causes no
+/// warning.
 const CHECKS: u32 = 10;
 
 /// Runs `work`, while another thread checks that it does not block for longer than [`STOP_MAX`] at a time.

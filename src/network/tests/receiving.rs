@@ -1,6 +1,7 @@
 //! Tests of the receiving side: which senders are accepted, and a sender and a receiver together over loopback sockets.
 
 use super::*;
+use crate::raft::Leadership;
 use crate::storage::{Completion, Fact, PeerLife, Remember};
 
 /// Stores the delivered messages.
@@ -11,6 +12,8 @@ impl MessageSink for Delivered {
     fn deliver(&self, partition: PartitionId, message: Message) {
         self.0.lock().unwrap().push((partition, message));
     }
+
+    fn record_leaderships(&self, _: NodeId, _: &[Leadership]) {}
 }
 
 /// The cluster that this one was recovered from.
@@ -452,6 +455,8 @@ impl MessageSink for Forward {
     fn deliver(&self, partition: PartitionId, _: Message) {
         let _ = self.0.send(partition);
     }
+
+    fn record_leaderships(&self, _: NodeId, _: &[Leadership]) {}
 }
 
 #[tokio::test]

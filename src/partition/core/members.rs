@@ -61,7 +61,7 @@ impl Core {
         successor.is_some_and(|successor| self.raft.transfer_leader_to(successor.node))
     }
 
-    /// Starts such a transfer only to a voter that is not impaired. So the leadership does not go back and forth.
+    /// Transfers the leadership to a voter that is up to date and not impaired. An impaired one could transfer it back.
     pub(super) fn hand_over_to_healthy_voter(&mut self) {
         let members = self.raft.membership().members().keys().copied();
         let healthy: Vec<_> = members.filter(|node| !self.raft.is_impaired(*node)).collect();
