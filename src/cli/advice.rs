@@ -129,7 +129,7 @@ pub fn unreached_nodes(view: &ClusterView) -> Option<String> {
     })?;
     Some(format!(
         "node {} runs, but does not reply to node {leader}. If it has just started, wait. Otherwise check its peer address in \
-         `kapu node list`, and the firewalls",
+         `kapu node list`, the firewalls, and the disks of these nodes",
         list_nodes(&nodes)
     ))
 }

@@ -123,7 +123,7 @@ pub async fn run_node(
             check_leaders(&view)?;
             let list = NodeList::of(&view);
             output.print(&list)?;
-            let about_dead = advice::needed_nodes(&view).or_else(|| list.advice());
+            let about_dead = advice::needed_nodes(&view).or_else(|| list.advice(&view));
             about_dead.iter().chain(&advice::about_placement(&view)).for_each(note);
             Ok(Exit::Yes)
         }
@@ -438,10 +438,13 @@ impl NodeList {
         }
     }
 
-    /// What to do about the first voter that does not reply, and does not say why.
-    fn advice(&self) -> Option<String> {
-        let is_missing = |row: &&NodeRow| row.voter > 0 && !row.live && row.waits_for.is_none();
-        let NodeRow { node, voter, .. } = self.nodes.iter().find(is_missing)?;
+    /// What to do about the first voter that does not reply. If it replies to this program, the fault may be at its
+    /// leader, so a removal would be the wrong advice.
+    fn advice(&self, view: &ClusterView) -> Option<String> {
+        let is_missing = |row: &&NodeRow| row.voter > 0 && !row.live && !view.has_replied(NodeId(row.node));
+        let Some(NodeRow { node, voter, .. }) = self.nodes.iter().find(is_missing) else {
+            return advice::unreached_nodes(view);
+        };
         Some(format!(
             "node {node} does not reply; missing replicas: {voter}. Restart it. If it is lost, other nodes take over after \
              --replace-after, or at once with `kapu node remove {node}`"

@@ -73,10 +73,19 @@ fn all_members_are_listed_while_the_system_partition_has_no_leader() {
 #[test]
 fn the_list_names_a_dead_voter() {
     let mut list = NodeList::of(&view());
-    let why = list.advice().unwrap();
+    let why = list.advice(&view()).unwrap();
     assert!(why.starts_with("node 2 does not reply; missing replicas: 2."), "{why}");
     list.nodes[1].live = true;
-    assert_eq!(list.advice(), None);
+    assert_eq!(list.advice(&view()), None);
+}
+
+/// Symptom: the disk of a leader hung, and the list advised to remove its healthy follower.
+#[test]
+fn the_list_does_not_advise_to_remove_a_node_that_runs() {
+    let mut view = view();
+    view.nodes[1].state = Ok(status(2, &[]));
+    let why = NodeList::of(&view).advice(&view).unwrap();
+    assert!(why.starts_with("node 2 runs, but does not reply to node 1"), "{why}");
 }
 
 /// Symptom: a node whose writes hung was listed with "no reply" and the advice to restart it. If only its reads hung,
@@ -92,7 +101,7 @@ fn a_node_that_knows_what_is_wrong_with_it_is_listed_with_that_reason() {
     let list = NodeList::of(&view);
     assert_eq!([0, 1].map(|at| list.nodes[at].state()), ["up, but its disk hangs"; 2]);
     assert_eq!(list.nodes[2].state(), "2000 entries behind, and its disk hangs");
-    assert_eq!(list.advice(), None);
+    assert_eq!(list.advice(&view), None);
 }
 
 #[test]
