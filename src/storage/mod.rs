@@ -31,6 +31,8 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use rustix::io::Errno;
+
 use bytes::Bytes;
 
 pub use self::log::LastCommit;
@@ -366,6 +368,10 @@ impl StorageError {
             ErrorKind::WouldBlock => Self::InUse { file },
             // A file that ends too early was truncated.
             ErrorKind::InvalidData | ErrorKind::UnexpectedEof => Self::Corrupt { file, reason },
+            _ if Errno::from_io_error(error) == Some(Errno::IO) => {
+                let reason = format!("{reason}; check the disk (`dmesg`), and see \"A disk died\" in OPERATIONS.md");
+                Self::Io { file, reason }
+            }
             _ => Self::Io { file, reason },
         }
     }

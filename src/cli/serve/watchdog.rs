@@ -57,7 +57,7 @@ async fn watch_main_thread(mut is_alive: watch::Receiver<()>) -> Result<(), Fail
         if missed == CHECKS {
             tracing::warn!(
                 "the main thread has been blocked for {STOP_MAX:?}. That is normal during a start with millions of locks; otherwise check whether the \
-                 disk hangs (`dmesg`)"
+                 disk hangs (`dmesg`), and see \"A disk hangs\" in OPERATIONS.md"
             );
         }
     }
