@@ -31,9 +31,8 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use rustix::io::Errno;
-
 use bytes::Bytes;
+use rustix::io::Errno;
 
 pub use self::log::LastCommit;
 pub use self::memory_disk::MemoryDisk;
