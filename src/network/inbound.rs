@@ -18,7 +18,6 @@ use super::{Gate, MessageSink, OwnNode, Roster};
 use crate::env::{FrameHandler, Refusal, RefusalReason};
 use crate::hlc::{Hlc, SharedHybridClock, TooFarAhead};
 use crate::limits;
-use crate::raft::Body;
 use crate::storage::{Fact, PeerLife, Remember};
 use crate::types::{ClusterId, NodeId, PastLife};
 use crate::wire::frame::cluster_hash;
@@ -183,10 +182,8 @@ impl Inbound {
                 }
             }
             Acceptance::Awaited if self.gate.is_open() => {
-                for (_, message) in frame.messages {
-                    if let Body::NodeHeartbeat(heartbeat) = message.body {
-                        self.sink.record_leaderships(peer, &heartbeat.led);
-                    }
+                for (_, message) in &frame.messages {
+                    self.sink.preview(message);
                 }
             }
             Acceptance::New => self.remember(peer, life),

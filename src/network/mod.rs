@@ -36,7 +36,7 @@ pub use memory::MemoryNetwork;
 pub use peer::Peers;
 
 use crate::map::MapNode;
-use crate::raft::{Leadership, Message};
+use crate::raft::Message;
 use crate::types::{ClusterId, NodeId, PartitionId, PastLife};
 use crate::wire::FrameHeader;
 
@@ -44,9 +44,9 @@ use crate::wire::FrameHeader;
 pub trait MessageSink: Send + Sync {
     /// Receives one message. Never blocks; may drop the message.
     fn deliver(&self, partition: PartitionId, message: Message);
-    /// Receives what a peer says that it leads, while its messages are dropped because its incarnation is not stored
-    /// yet. So a node whose disk hangs can still forward requests to that peer.
-    fn record_leaderships(&self, peer: NodeId, led: &[Leadership]);
+    /// Receives a message of a peer whose incarnation is not stored yet. It must not reach Raft: after a crash, this
+    /// node would accept an older disk of that peer.
+    fn preview(&self, message: &Message);
 }
 
 /// What a node says of itself in each frame. [`Gate`] adds the cluster id.

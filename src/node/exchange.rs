@@ -11,7 +11,7 @@ use crate::node::roster::NodeRoster;
 use crate::partition::mailbox::{Inbox, LoopSender, Queues};
 use crate::partition::sleepers::Heartbeats;
 use crate::partition::{DiskWork, Event, Outbound};
-use crate::raft::{Body, Leadership, Message, NodeHeartbeat};
+use crate::raft::{Body, Message, NodeHeartbeat};
 use crate::types::{NodeId, PartitionId, Term};
 
 pub struct Exchange {
@@ -93,8 +93,11 @@ impl MessageSink for Exchange {
         }
     }
 
-    fn record_leaderships(&self, peer: NodeId, led: &[Leadership]) {
-        self.directory.record_leaderships(peer, led);
+    /// Learns what the peer leads, so that a node whose disk hangs can still forward requests to it.
+    fn preview(&self, message: &Message) {
+        if let Body::NodeHeartbeat(heartbeat) = &message.body {
+            self.directory.record_leaderships(message.from, &heartbeat.led);
+        }
     }
 }
 

@@ -1,7 +1,6 @@
 //! Tests of the receiving side: which senders are accepted, and a sender and a receiver together over loopback sockets.
 
 use super::*;
-use crate::raft::Leadership;
 use crate::storage::{Completion, Fact, PeerLife, Remember};
 
 /// Stores the delivered messages.
@@ -13,7 +12,7 @@ impl MessageSink for Delivered {
         self.0.lock().unwrap().push((partition, message));
     }
 
-    fn record_leaderships(&self, _: NodeId, _: &[Leadership]) {}
+    fn preview(&self, _: &Message) {}
 }
 
 /// The cluster that this one was recovered from.
@@ -456,7 +455,7 @@ impl MessageSink for Forward {
         let _ = self.0.send(partition);
     }
 
-    fn record_leaderships(&self, _: NodeId, _: &[Leadership]) {}
+    fn preview(&self, _: &Message) {}
 }
 
 #[tokio::test]
