@@ -240,7 +240,7 @@ impl Forwarder {
     }
 
     fn is_unreachable(&self, node: NodeId) -> bool {
-        self.unreachable().has_failed_recently(node, self.now())
+        self.unreachable().has_failed_recently(node, || self.now())
     }
 
     fn unreachable(&self) -> MutexGuard<'_, UnreachableNodes> {

@@ -33,10 +33,11 @@ impl UnreachableNodes {
         self.0.remove(&node);
     }
 
-    pub fn has_failed_recently(&self, node: NodeId, now: Duration) -> bool {
+    /// Each forward asks this, so it reads the clock only after a failure.
+    pub fn has_failed_recently(&self, node: NodeId, now: impl FnOnce() -> Duration) -> bool {
         self.0
             .get(&node)
-            .is_some_and(|failures| now < failures.last + UNREACHABLE_FOR)
+            .is_some_and(|failures| now() < failures.last + UNREACHABLE_FOR)
     }
 
     pub fn needs_warning(&self, node: NodeId) -> bool {
@@ -67,9 +68,9 @@ mod tests {
     fn a_lasting_fault_needs_a_warning_even_if_requests_are_rare() {
         let (mut nodes, later) = (UnreachableNodes::default(), FORGET_AFTER / 2);
         nodes.record_failure(NODE, Duration::ZERO);
-        assert!(!nodes.has_failed_recently(NODE, later));
+        assert!(!nodes.has_failed_recently(NODE, || later));
         nodes.record_failure(NODE, later);
-        assert!(nodes.has_failed_recently(NODE, later) && nodes.needs_warning(NODE));
+        assert!(nodes.has_failed_recently(NODE, || later) && nodes.needs_warning(NODE));
         nodes.forget(NODE);
         assert!(!nodes.needs_warning(NODE));
     }
