@@ -276,7 +276,9 @@ impl Gate {
     #[must_use]
     pub fn waits_for(&self) -> String {
         let state = self.lock();
-        if state.founding.origin().cluster().is_none() {
+        if state.is_writing {
+            "it waits for a write to its disk; if that lasts, see \"A disk hangs\" in OPERATIONS.md".to_owned()
+        } else if state.founding.origin().cluster().is_none() {
             state.founding.waits_for()
         } else if state.doubts.is_empty() {
             String::new()

@@ -59,13 +59,13 @@ impl NodeBuilder {
         let failure = FailureCell::new();
         let opened = open_storage(&env, &config, self.storage, &failure).await?;
         // Most starts have not checked their settings yet.
-        let (opened, logged_map) = checks::check_or_close(&config, opened).await?;
+        let (mut opened, logged_map) = checks::check_or_close(&config, opened).await?;
+        let fact_writes = time_fact_writes(&mut opened.remember, &env.clock);
         let own = own_node(&config, &opened)?;
         let gate = gate(&config, &opened, &failure);
         let (stop, stopped) = watch::channel(false);
         let hybrid = Arc::new(SharedHybridClock::new(Arc::clone(&env.clock)));
-        let (remember, fact_writes) = time_fact_writes(opened.remember, &env.clock);
-        let known = KnownPeers::new(opened.peers, remember, &gate, &hybrid);
+        let known = KnownPeers::new(opened.peers, opened.remember, &gate, &hybrid);
         let peers = Peers::new(&env, &own, &gate, &hybrid);
         let roster = NodeRoster::new(&config, logged_map, peers, failure.clone());
         let (exchange, inboxes) = Exchange::new(&config, env.event_loops, roster, fact_writes);

@@ -79,12 +79,13 @@ impl DiskWork {
     }
 }
 
-/// Wraps `remember` to time its writes. Returns the wrapper and the timer.
+/// Replaces `remember` with a wrapper that times its writes. Returns the timer.
 #[must_use]
-pub fn time_fact_writes(remember: Remember, clock: &Arc<dyn Clock>) -> (Remember, Arc<DiskWork>) {
+pub fn time_fact_writes(remember: &mut Remember, clock: &Arc<dyn Clock>) -> Arc<DiskWork> {
     let writes = DiskWork::new(clock, limits::FACT_WRITE_TIME_MAX);
-    let work = Arc::clone(&writes);
-    (Arc::new(move |fact, done| remember(fact, work.timed(done))), writes)
+    let (write, work) = (Arc::clone(remember), Arc::clone(&writes));
+    *remember = Arc::new(move |fact, done| write(fact, work.timed(done)));
+    writes
 }
 
 /// A store that passes all calls to `store`, and its writes in progress. No request waits for them, but if they hang,

@@ -206,6 +206,7 @@ fn a_founder_has_a_greeting_before_its_first_step_is_durable() {
     let founding = Founding::new(own, "test".to_owned(), 1, founders, Origin::New);
     let (gate, _ended) = gate_of(founding, &(Arc::new(|_, _| ()) as Remember));
     assert!(gate.announcements().borrow().greeting.is_some());
+    assert!(gate.waits_for().contains("a write to its disk"));
 }
 
 /// Stores facts immediately.
