@@ -5,6 +5,8 @@
 //! failure.
 
 use std::fmt;
+use std::io::{self, ErrorKind};
+use std::path::Path;
 use std::process::ExitCode;
 
 use crate::client::ClientError;
@@ -93,6 +95,18 @@ impl Failure {
             exit,
             message: message.to_string(),
         }
+    }
+
+    /// The failure of a write to a data directory.
+    pub(super) fn cannot_write(data_dir: &Path, error: &io::Error) -> Self {
+        let advice = match error.kind() {
+            ErrorKind::PermissionDenied => "it must belong to the user of the node, who runs this command",
+            _ => "check --data-dir, and whether its disk is full or broken",
+        };
+        Self::new(
+            Exit::No,
+            format_args!("cannot write to {}: {error}; {advice}", data_dir.display()),
+        )
     }
 }
 

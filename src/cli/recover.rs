@@ -1,7 +1,7 @@
 //! `kapu recover`: creates a new cluster from the last node of a cluster that has lost its majority.
 
 use std::io::{BufRead, IsTerminal};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use humantime::format_duration;
@@ -9,6 +9,7 @@ use humantime::format_duration;
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{note, print};
+use crate::cli::restore::refuse_unfinished_restore;
 use crate::cli::rivals::OldCluster;
 use crate::cli::seams;
 use crate::cli::settings::DATA_DIR_DEFAULT;
@@ -55,13 +56,7 @@ pub struct RecoverArgs {
 /// # Errors
 /// [`Failure`] if the directory contains no node or is in use, or if the user does not confirm.
 pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Failure> {
-    let directory = args.data_dir.display();
-    if !args.data_dir.exists() {
-        return Err(Failure::new(
-            Exit::Usage,
-            format_args!("there is no data directory {directory}; give the right one with --data-dir"),
-        ));
-    }
+    check_directory(&args.data_dir)?;
     let env = seams::node_env(GrpcNetwork::default(), &args.data_dir)?;
     let home = stored_home(&env).map_err(refuse)?;
     let old_cluster = stored_cluster(&env, &home).await.map_err(refuse)?;
@@ -119,6 +114,17 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
         .map_err(refuse)?;
     print(&next_steps(&home, cluster, &args))?;
     Ok(Exit::Yes)
+}
+
+fn check_directory(data_dir: &Path) -> Result<(), Failure> {
+    if !data_dir.exists() {
+        let directory = data_dir.display();
+        return Err(Failure::new(
+            Exit::Usage,
+            format_args!("there is no data directory {directory}; give the right one with --data-dir"),
+        ));
+    }
+    refuse_unfinished_restore(data_dir)
 }
 
 /// What to do if a node of the old cluster runs.

@@ -1,5 +1,6 @@
 //! `kapu restore`: creates the first node of a new cluster from a backup.
 
+mod marker;
 mod summary;
 
 use std::fmt::Display;
@@ -23,6 +24,7 @@ use crate::security::Credentials;
 use crate::status::{NodeInfo, NodeStatus};
 use crate::types::FencingToken;
 use crate::wire::backup::{BackupDecoder, MAGIC};
+pub(super) use marker::refuse_unfinished_restore;
 use summary::{NewCluster, Summary};
 
 /// The name of a cluster from `--rehearsal`.
@@ -89,8 +91,16 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
         .map_err(|error| args.unusable(error))?;
     if let Some(data_dir) = data_dir {
         let (mut old, partitions, is_successor) = (header.status, rows.len(), !args.rehearsal);
+        let old_cluster = old_cluster(&old, data_dir);
         if is_successor {
-            check_old_cluster(&old, data_dir, credentials).await?;
+            old_cluster.check_stopped(credentials).await?;
+        }
+        // A node may have started there during the checks.
+        check_empty(data_dir)?;
+        let cannot_write = |error| Failure::cannot_write(data_dir, &error);
+        marker::create(data_dir).map_err(cannot_write)?;
+        if is_successor {
+            old_cluster.remember()?;
         } else {
             // Nodes and clients that search for the old cluster by its name must not find this one.
             REHEARSAL.clone_into(&mut old.cluster);
@@ -110,6 +120,7 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
         let cluster = restore(&seams::node_env(GrpcNetwork::default(), data_dir)?, state).await;
         let advice = "Empty the data directory before you try again";
         let cluster = cluster.map_err(|error| Failure::new(Exit::No, format_args!("{error}. {advice}")))?;
+        marker::remove(data_dir).map_err(cannot_write)?;
         summary.restored = Some(NewCluster {
             cluster: name,
             cluster_id: cluster.to_string(),
@@ -122,12 +133,12 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
     output.print(&summary).and(Ok(Exit::Yes))
 }
 
-async fn check_old_cluster(old: &NodeStatus, data_dir: &Path, credentials: Credentials) -> Result<(), Failure> {
+fn old_cluster<'a>(old: &'a NodeStatus, data_dir: &'a Path) -> OldCluster<'a> {
     let addresses = |info: &NodeInfo| {
         let (client, peer) = (info.client_address.clone(), info.peer_address.clone());
         (info.node, KnownAddresses { client, peer })
     };
-    let old = OldCluster {
+    OldCluster {
         name: &old.cluster,
         id: old.cluster_id,
         predecessors: &old.predecessors,
@@ -135,9 +146,7 @@ async fn check_old_cluster(old: &NodeStatus, data_dir: &Path, credentials: Crede
         recovered: None,
         data_dir,
         advice: "Both clusters would grant the same locks. Stop all old nodes, or give --rehearsal for a test",
-    };
-    old.check_stopped(credentials).await?;
-    old.remember()
+    }
 }
 
 impl RestoreArgs {
@@ -192,8 +201,8 @@ mod tests {
     use crate::status::NodeInfo;
     use crate::types::NodeId;
 
-    #[tokio::test]
-    async fn a_node_of_a_backup_is_searched_at_its_peer_address_only_if_it_has_no_client_address() {
+    #[test]
+    fn a_node_of_a_backup_is_searched_at_its_peer_address_only_if_it_has_no_client_address() {
         let info = |id, client_address: &str| NodeInfo {
             node: NodeId(id),
             client_address: client_address.to_owned(),
@@ -205,9 +214,7 @@ mod tests {
             ..NodeStatus::default()
         };
         let directory = tempfile::tempdir().unwrap();
-        check_old_cluster(&old, directory.path(), Credentials::default())
-            .await
-            .unwrap();
+        old_cluster(&old, directory.path()).remember().unwrap();
         let addresses = std::fs::read_to_string(directory.path().join("old-nodes")).unwrap();
         assert_eq!(Vec::from_iter(addresses.lines()), ["127.0.0.1:1", "127.0.0.1:3"]);
     }

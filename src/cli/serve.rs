@@ -20,6 +20,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{note, print};
+use crate::cli::restore::refuse_unfinished_restore;
 use crate::cli::settings::{ServeConfig, Settings};
 use crate::cli::signals::Signals;
 use crate::cli::warnings::Warnings;
@@ -200,6 +201,7 @@ fn leads_to(address: &str, listen: &str) -> bool {
 /// Fills in missing settings from the data directory, so that a node can be restarted without the settings with which
 /// it was created. Refuses a cluster, a node id or a number of partitions that differs from the stored one.
 async fn with_stored(mut config: ServeConfig, env: &Env) -> Result<ServeConfig, Failure> {
+    refuse_unfinished_restore(&config.data_dir)?;
     let home = storage::home(env).map_err(|error| not_started(error.into()))?;
     // Without this check, the flag on an empty directory would found a new cluster.
     if home.is_none() && config.node.ignore_refusal {

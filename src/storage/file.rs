@@ -71,7 +71,7 @@ fn open_file(path: &Path) -> io::Result<File> {
 
 /// Makes the names of new files durable, and the name of the directory in its parent.
 #[expect(clippy::disallowed_methods, reason = "only the production disk opens files")]
-fn sync_directory(directory: &Path) -> io::Result<()> {
+pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
     let directory = directory.canonicalize()?;
     File::open(&directory)?.sync_all()?;
     match directory.parent() {

@@ -8,7 +8,7 @@ use kapu::types::NodeId;
 use crate::harness::{Cluster, PARTITIONS};
 use crate::ledger::{HELD, Ledger};
 use crate::load::Load;
-use crate::process::stderr;
+use crate::process::{limited, run, small_disk, stderr};
 use crate::requests::{holder, must_lock, name, owner};
 
 async fn expect(cluster: &Cluster, line: &[&str], code: i32, text: &str) {
@@ -147,4 +147,24 @@ async fn a_list_does_not_continue_in_a_cluster_that_was_not_restored() {
     cluster.ready().await;
     let error = list.next().await.unwrap_err();
     assert!(matches!(error, ClientError::Unreachable { .. }), "{error}");
+}
+
+/// Symptom: after a restore had failed on a full disk, the node founded a new cluster, and the tokens started at 1.
+#[tokio::test]
+async fn no_node_starts_after_a_restore_that_failed_in_its_first_writes() {
+    let (mut cluster, id) = (Cluster::start(1).await, NodeId(1));
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("backup").display().to_string();
+    expect(&cluster, &["backup", &file], 0, "").await;
+    cluster.kill(id);
+    for blocks in [0, 8] {
+        cluster.wipe(id);
+        let mut restore = cluster.at(&["restore", &file, "--pause=1s", "--data-dir"]);
+        let mut restore = limited(restore.arg(cluster.data_dir(id)), &small_disk(blocks));
+        assert_eq!(run(&mut restore).await.status.code(), Some(1));
+        cluster.start_node(id);
+        assert_eq!(cluster.exit(id).await, Some(78), "{blocks} blocks");
+        let log = cluster.log(id);
+        assert!(log.lines().last().unwrap().contains("`kapu restore`"), "{log}");
+    }
 }

@@ -14,7 +14,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::process::{Process, kapu, run, stderr, until};
+use crate::process::{Process, kapu, limited, run, small_disk, stderr, until};
 
 /// Number of partitions of the clusters in these tests.
 pub const PARTITIONS: u32 = 4;
@@ -293,8 +293,7 @@ impl Cluster {
 
     /// Starts a node whose files are limited to `blocks` blocks of the shell, to simulate a full disk.
     pub fn start_with_small_disk(&mut self, id: NodeId, blocks: u32) {
-        // Without the trap, a write beyond the limit would kill the process. With it, the write fails.
-        self.start_limited(id, &format!("trap '' XFSZ; ulimit -f {blocks}"));
+        self.start_limited(id, &small_disk(blocks));
     }
 
     /// Starts a node that may open at most `count` files and connections.
@@ -309,14 +308,8 @@ impl Cluster {
 
     /// Starts a node in a shell with these limits.
     fn start_limited(&mut self, id: NodeId, limits: &str) {
-        let node = self.command(id);
-        let mut command = Command::new("sh");
-        let script = format!("{limits}; exec \"$0\" \"$@\"");
-        command
-            .args(["-c", &script])
-            .arg(node.get_program())
-            .args(node.get_args())
-            .stdin(Stdio::piped());
+        let mut command = limited(&self.command(id), limits);
+        command.stdin(Stdio::piped());
         self.start_as(id, command);
     }
 

@@ -145,3 +145,17 @@ pub fn stdout(output: &Output) -> String {
 pub fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
+
+/// The program and the arguments of `command`, in a shell with these limits.
+pub fn limited(command: &Command, limits: &str) -> Command {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &format!("{limits}; exec \"$0\" \"$@\"")]);
+    shell.arg(command.get_program()).args(command.get_args());
+    shell
+}
+
+/// The limits with which no file grows beyond `blocks`.
+pub fn small_disk(blocks: u32) -> String {
+    // Without the trap, a write beyond the limit would kill the process. With it, the write fails.
+    format!("trap '' XFSZ; ulimit -f {blocks}")
+}

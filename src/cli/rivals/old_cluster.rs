@@ -1,9 +1,6 @@
 //! The check of `kapu restore` and `kapu recover`: no rival may run at the addresses of the old cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::DirBuilder;
-use std::io::ErrorKind;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use futures_util::StreamExt as _;
@@ -191,17 +188,7 @@ impl OldCluster<'_> {
     pub fn remember(&self) -> Result<(), Failure> {
         let data_dir = self.data_dir;
         let addresses = self.addresses().into_iter().map(|address| (address, None)).collect();
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(data_dir);
-        created.and_then(|()| store(data_dir, &addresses)).map_err(|error| {
-            let advice = match error.kind() {
-                ErrorKind::PermissionDenied => "it must belong to the user of the node, who runs this command",
-                _ => "check --data-dir, and whether its disk is full or broken",
-            };
-            Failure::new(
-                Exit::No,
-                format_args!("cannot write to {}: {error}; {advice}", data_dir.display()),
-            )
-        })
+        store(data_dir, &addresses).map_err(|error| Failure::cannot_write(data_dir, &error))
     }
 }
 

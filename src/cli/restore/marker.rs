@@ -1,0 +1,41 @@
+//! An empty file that marks a data directory until its restore is complete.
+//!
+//! The storage has its own mark, but needs many writes to store it. After a failure in these, a node would found a new
+//! cluster there, and repeat the tokens. An empty file usually fits even on a full disk.
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+
+use crate::cli::exit::{Exit, Failure};
+use crate::storage::file::sync_directory;
+
+const MARKER: &str = "unfinished-restore";
+
+/// Creates the marker, and the directory if needed. Fails if another restore has created the marker.
+pub(super) fn create(data_dir: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(data_dir)?;
+    File::create_new(data_dir.join(MARKER))?;
+    sync_directory(data_dir)
+}
+
+pub(super) fn remove(data_dir: &Path) -> io::Result<()> {
+    fs::remove_file(data_dir.join(MARKER))?;
+    sync_directory(data_dir)
+}
+
+/// Refuses a data directory whose restore has begun and not ended.
+pub fn refuse_unfinished_restore(data_dir: &Path) -> Result<(), Failure> {
+    if !data_dir.join(MARKER).exists() {
+        return Ok(());
+    }
+    Err(Failure::new(
+        Exit::NeedsOperator,
+        format_args!(
+            "`kapu restore` has not finished in {}. If it still runs, wait for it. Otherwise delete all files in that \
+             directory, and repeat the restore before you start the node",
+            data_dir.display()
+        ),
+    ))
+}
