@@ -27,15 +27,17 @@ use crate::storage::advice::FIRST_TOKEN;
 use crate::storage::{self, Home, StorageError};
 use crate::types::{ClusterId, FencingToken, PartitionId};
 
+const PAUSE_DEFAULT: Duration = Duration::from_secs(30);
+
 /// Arguments of `kapu recover`.
 #[derive(Debug, clap::Args)]
 pub struct RecoverArgs {
     /// The data directory of the remaining node, which must not run
     #[arg(long, env = "KAPU_DATA_DIR", value_name = "DIR", default_value = DATA_DIR_DEFAULT)]
     data_dir: PathBuf,
-    /// How long the new cluster grants no locks after its start
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration::parse, allow_hyphen_values = true)]
-    pause: Duration,
+    /// How long the new cluster grants no locks after its start; required after an interrupted recovery [default: 30s]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse, allow_hyphen_values = true)]
+    pause: Option<Duration>,
     /// End the pause of an earlier recovery; otherwise the longer pause counts
     #[arg(long)]
     end_pause: bool,
@@ -51,6 +53,12 @@ pub struct RecoverArgs {
     dry_run: bool,
 }
 
+impl RecoverArgs {
+    fn pause(&self) -> Duration {
+        self.pause.unwrap_or(PAUSE_DEFAULT)
+    }
+}
+
 /// Recovers a data directory.
 ///
 /// # Errors
@@ -59,6 +67,14 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     check_directory(&args.data_dir)?;
     let env = seams::node_env(GrpcNetwork::default(), &args.data_dir)?;
     let home = stored_home(&env).map_err(refuse)?;
+    let was_interrupted = storage::is_recovering(&env).map_err(refuse)?;
+    if was_interrupted && args.pause.is_none() && !args.dry_run {
+        return Err(Failure::new(
+            Exit::Usage,
+            "a recovery of this data directory was interrupted, and its pause may be lost. Give --pause with your \
+             longest lease plus lock delay",
+        ));
+    }
     let old_cluster = stored_cluster(&env, &home).await.map_err(refuse)?;
     // This comes first, so that nobody is advised to stop a healthy cluster.
     check_member(&old_cluster, home.node_id).map_err(refuse)?;
@@ -76,11 +92,11 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     let last = last_entries(&env, &home).await.map_err(refuse)?;
     note(warning(&home, &last));
     // An interrupted recovery has the old cluster id, and may have higher terms.
-    if args.dry_run && !storage::is_recovering(&env).map_err(refuse)? {
+    if args.dry_run && !was_interrupted {
         print(&table(&home, &last))?;
     }
     warn_if_damaged_or_outdated(&env, &home).await.map_err(refuse)?;
-    note_pause(&env, &home, args.pause).await.map_err(refuse)?;
+    note_pause(&env, &home, args.pause()).await.map_err(refuse)?;
     let given = args.first_token.map(FencingToken);
     // Only the operator knows the tokens of partitions that this node lacks.
     let may_use_stored = given.is_some() || last.iter().all(|(_, last)| last.is_some());
@@ -109,7 +125,7 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
         // An interrupted recovery may be repeated without the flag.
         storage::remember_first_token(&env, token).map_err(refuse)?;
     }
-    let cluster = recover(&env, &machines, args.pause, args.end_pause)
+    let cluster = recover(&env, &machines, args.pause(), args.end_pause)
         .await
         .map_err(refuse)?;
     print(&next_steps(&home, cluster, &args))?;
@@ -167,7 +183,7 @@ async fn warn_if_damaged_or_outdated(env: &Env, home: &Home) -> Result<(), Stora
     if storage::is_recovering(env)? {
         note(
             "a recovery of this data directory was interrupted, and may have raised its terms. So its last entries cannot be compared with those of \
-             other nodes. This node cannot start until you repeat the recovery",
+             other nodes. This node cannot start until you repeat the recovery, with --pause",
         );
     }
     Ok(())
@@ -214,7 +230,7 @@ fn next_steps(home: &Home, cluster: ClusterId, args: &RecoverArgs) -> String {
          Clients that start from now on need KAPU_CLUSTER={cluster}, or only the address of this node as endpoint.\n\
          Then add new nodes, each with an empty data directory: kapu serve --join CLIENT_ADDR --peer-listen PEER_ADDR --listen ADDR --data-dir DIR\n",
         home.node_id,
-        format_duration(args.pause)
+        format_duration(args.pause())
     )
 }
 

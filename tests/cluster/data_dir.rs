@@ -631,6 +631,21 @@ async fn a_dry_run_reports_an_interrupted_recovery() {
     assert!(is_reported().await);
 }
 
+/// Symptom: `--pause 1h` was interrupted and repeated without the flag. The new cluster granted locks after 30 s.
+#[tokio::test]
+async fn an_interrupted_recovery_does_not_fall_back_to_the_default_pause() {
+    let single = Single::new();
+    single.cluster_id(&[]).await;
+    storage::begin_recovery(&Env::system(&single.data()).unwrap()).unwrap();
+    let mut recover = kapu();
+    let output = run(recover.args(["recover", "--yes", "--data-dir"]).arg(single.data())).await;
+    assert!(
+        output.status.code() == Some(2) && stderr(&output).contains("Give --pause"),
+        "{output:?}"
+    );
+    assert!(run(recover.arg("--pause=1h")).await.status.success());
+}
+
 /// Symptom: only a start that failed had the warning, and the next one repeated tokens without it.
 #[tokio::test]
 async fn a_copy_that_was_made_after_a_clean_stop_has_a_warning_until_it_is_used() {
