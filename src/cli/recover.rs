@@ -88,7 +88,7 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
         data_dir: &args.data_dir,
         advice: advice_if_running(was_removed),
     };
-    old.check_stopped(credentials).await?;
+    old.check_stopped(credentials.clone()).await?;
     let last = last_entries(&env, &home).await.map_err(refuse)?;
     note(warning(&home, &last));
     // An interrupted recovery has the old cluster id, and may have higher terms.
@@ -97,16 +97,7 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     }
     warn_if_damaged_or_outdated(&env, &home).await.map_err(refuse)?;
     note_pause(&env, &home, args.pause()).await.map_err(refuse)?;
-    let given = args.first_token.map(FencingToken);
-    // Only the operator knows the tokens of partitions that this node lacks.
-    let may_use_stored = given.is_some() || last.iter().all(|(_, last)| last.is_some());
-    let stored = storage::stored_first_token(&env).map_err(refuse)?;
-    let first_token = given.max(stored.filter(|_| may_use_stored));
-    if let Some(token) = first_token.filter(|_| first_token != given) {
-        note(format_args!(
-            "all tokens will be above {token}, the --first-token of an earlier command"
-        ));
-    }
+    let first_token = first_token(&env, args.first_token.map(FencingToken), &last).map_err(refuse)?;
     let machines = service::machines(first_token.unwrap_or(FencingToken(1)));
     check_recovery(&env, &machines).await.map_err(refuse)?;
     if was_removed {
@@ -116,9 +107,13 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
         note("this node can be recovered. To recover it, run this command without --dry-run");
         return Ok(Exit::Yes);
     }
-    if !args.yes && !confirmed()? {
-        note("cancelled; nothing was changed");
-        return Ok(Exit::No);
+    if !args.yes {
+        if !confirmed()? {
+            note("cancelled; nothing was changed");
+            return Ok(Exit::No);
+        }
+        // The other nodes may have returned while the question was open.
+        old.check_stopped(credentials).await?;
     }
     old.remember()?;
     if let Some(token) = first_token {
@@ -141,6 +136,23 @@ fn check_directory(data_dir: &Path) -> Result<(), Failure> {
         ));
     }
     refuse_unfinished_restore(data_dir)
+}
+
+/// The higher of the `given` first token and that of an earlier command.
+fn first_token(
+    env: &Env,
+    given: Option<FencingToken>,
+    last: &[(PartitionId, Option<Position>)],
+) -> Result<Option<FencingToken>, StorageError> {
+    // Only the operator knows the tokens of partitions that this node lacks.
+    let may_use_stored = given.is_some() || last.iter().all(|(_, last)| last.is_some());
+    let first_token = given.max(storage::stored_first_token(env)?.filter(|_| may_use_stored));
+    if let Some(token) = first_token.filter(|_| first_token != given) {
+        note(format_args!(
+            "all tokens will be above {token}, the --first-token of an earlier command"
+        ));
+    }
+    Ok(first_token)
 }
 
 /// What to do if a node of the old cluster runs.

@@ -3,15 +3,14 @@
 //! It ends with its lock, even if `kapu` is killed, and the terminal works as usual.
 
 use std::fs::File;
-use std::io::Write;
-use std::path::{Path, PathBuf};
-use std::process::{ChildStdin, Command, Stdio};
+use std::path::Path;
+use std::process::Command;
 
 use kapu::types::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::Cluster;
-use crate::process::{Process, is_alive, run, until};
+use crate::process::{Process, Terminal, is_alive, run, until};
 
 /// A shell that writes the process ids of itself, a child and a grandchild to a file. All three ignore SIGHUP and
 /// SIGTERM.
@@ -216,45 +215,6 @@ async fn a_lost_lock_is_reported_even_if_the_watcher_stops_the_command_first() {
     }
     let errors = std::fs::read_to_string(&errors).expect("text output");
     assert_eq!(errors.matches("the lock was lost").count(), LOCKS, "{errors}");
-}
-
-/// A pseudo terminal, with a shell script as the session leader.
-struct Terminal {
-    keys: ChildStdin,
-    screen: PathBuf,
-    _session: Process,
-}
-
-impl Terminal {
-    /// Runs `script` with the environment of `command`, which contains the address of the cluster. `$KAPU` is the
-    /// binary.
-    fn start(command: &Command, directory: &Path, script: &str) -> Self {
-        let screen = directory.join("screen");
-        let mut session = Command::new("script");
-        session.args(["--quiet", "--flush", "--command", script]).arg(&screen);
-        session.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
-        session.env("KAPU", env!("CARGO_BIN_EXE_kapu")).env("SHELL", "/bin/sh");
-        session.stdin(Stdio::piped()).stdout(Stdio::null());
-        let mut session = Process::start(&mut session);
-        Self {
-            keys: session.stdin(),
-            screen,
-            _session: session,
-        }
-    }
-
-    fn press(&mut self, keys: &str) {
-        self.keys.write_all(keys.as_bytes()).expect("the terminal is open");
-        self.keys.flush().expect("the terminal is open");
-    }
-
-    async fn shows(&self, text: &str) {
-        until(&format!("the terminal shows {text:?}"), async || {
-            let screen = std::fs::read_to_string(&self.screen).unwrap_or_default();
-            screen.contains(text).then_some(())
-        })
-        .await;
-    }
 }
 
 const CTRL_C: &str = "\x03";

@@ -1,7 +1,8 @@
 //! Runs the binary `kapu` as a child process, and inspects processes.
 
 use std::fs::File;
-use std::path::Path;
+use std::io::Write;
+use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Output, Stdio};
 use std::time::Duration;
 
@@ -158,4 +159,43 @@ pub fn limited(command: &Command, limits: &str) -> Command {
 pub fn small_disk(blocks: u32) -> String {
     // Without the trap, a write beyond the limit would kill the process. With it, the write fails.
     format!("trap '' XFSZ; ulimit -f {blocks}")
+}
+
+/// A pseudo terminal, with a shell script as the session leader.
+pub struct Terminal {
+    keys: ChildStdin,
+    screen: PathBuf,
+    _session: Process,
+}
+
+impl Terminal {
+    /// Runs `script` with the environment of `command`, which contains the address of the cluster. `$KAPU` is the
+    /// binary.
+    pub fn start(command: &Command, directory: &Path, script: &str) -> Self {
+        let screen = directory.join("screen");
+        let mut session = Command::new("script");
+        session.args(["--quiet", "--flush", "--command", script]).arg(&screen);
+        session.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        session.env("KAPU", env!("CARGO_BIN_EXE_kapu")).env("SHELL", "/bin/sh");
+        session.stdin(Stdio::piped()).stdout(Stdio::null());
+        let mut session = Process::start(&mut session);
+        Self {
+            keys: session.stdin(),
+            screen,
+            _session: session,
+        }
+    }
+
+    pub fn press(&mut self, keys: &str) {
+        self.keys.write_all(keys.as_bytes()).expect("the terminal is open");
+        self.keys.flush().expect("the terminal is open");
+    }
+
+    pub async fn shows(&self, text: &str) {
+        until(&format!("the terminal shows {text:?}"), async || {
+            let screen = std::fs::read_to_string(&self.screen).unwrap_or_default();
+            screen.contains(text).then_some(())
+        })
+        .await;
+    }
 }

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use crate::harness::{CHANGE, Cluster};
 use crate::ledger::HELD;
-use crate::process::{run, stderr, until};
+use crate::process::{Terminal, run, stderr, until};
 use crate::requests::{holder, must_lock, name, owner};
 
 /// The minimum number of tokens that `kapu recover` skips.
@@ -288,6 +288,23 @@ async fn the_remaining_node_with_the_latest_data_is_recognized_before_anything_i
     let is_newer = found[0].iter().zip(&found[1]).any(|(earlier, later)| later > earlier);
     let is_older = found[0].iter().zip(&found[1]).any(|(earlier, later)| later < earlier);
     assert!(is_newer && !is_older, "{found:?}");
+}
+
+/// Symptom: the other nodes returned while the question was open, and the recovery cost their cluster a member.
+#[tokio::test]
+async fn a_recovery_looks_for_the_old_nodes_again_after_its_question() {
+    let (mut cluster, folder) = (Cluster::start(3).await, tempfile::tempdir().unwrap());
+    cluster.acquainted(4).await;
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    let mut command = cluster.at(&[]);
+    command.env("KAPU_DATA_DIR", cluster.data_dir(NodeId(3)));
+    let mut terminal = Terminal::start(&command, folder.path(), "\"$KAPU\" recover");
+    terminal.shows("Type yes").await;
+    cluster.start_node(NodeId(1));
+    cluster.start_node(NodeId(2));
+    cluster.ready().await;
+    terminal.press("yes\n");
+    terminal.shows("of the old cluster runs at").await;
 }
 
 /// Three stopped nodes that have founded a cluster. There was no election, so none of them has a cluster map.
