@@ -13,7 +13,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use serde::{Deserialize, Serialize};
 use x509_parser::parse_x509_certificate;
 
-use super::files::{at, replace};
+use super::files::{at, replace, replace_together};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::seams::random_bytes;
 use crate::clock::{Clock as _, SystemClock, millis};
@@ -126,8 +126,10 @@ impl Authority {
         for shared in [Tls::CA, Tls::REVOKED] {
             replace(&folder.join(shared), &read_file(&self.folder.join(shared))?)?;
         }
-        replace(&folder.join(Tls::KEY), &key.serialize_pem())?;
-        replace(&folder.join(Tls::CERTIFICATE), &certificate.pem())?;
+        replace_together(&[
+            (&folder.join(Tls::KEY), &key.serialize_pem()),
+            (&folder.join(Tls::CERTIFICATE), &certificate.pem()),
+        ])?;
         Ok(folder)
     }
 

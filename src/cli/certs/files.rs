@@ -5,25 +5,33 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, TempDir};
 
 use crate::cli::exit::Failure;
 use crate::security::FileError;
 
 const SECRET: u32 = 0o600;
 const PUBLIC: u32 = 0o644;
+/// A command that is killed leaves its drafts behind, and they may contain keys.
+const DRAFT_PREFIX: &str = ".unfinished-kapu-";
 
 /// Creates or replaces a file, and its folder. It is secret if its name ends with `.key`.
 pub fn replace(path: &Path, text: &str) -> Result<(), FileError> {
-    let mode = if path.extension().is_some_and(|end| end == "key") {
-        SECRET
-    } else {
-        PUBLIC
-    };
-    prepare(path, text, mode)
-        .and_then(|file| Ok(file.persist(path)?))
-        .map(drop)
-        .map_err(at(path))
+    replace_together(&[(path, text)])
+}
+
+/// Like [`replace`], but writes all files before it replaces the first. So a full disk leaves all of them unchanged.
+pub fn replace_together(files: &[(&Path, &str)]) -> Result<(), FileError> {
+    let mut drafts = Vec::new();
+    for (path, text) in files {
+        let is_key = path.extension().is_some_and(|end| end == "key");
+        let mode = if is_key { SECRET } else { PUBLIC };
+        drafts.push((path, prepare(path, text, mode).map_err(at(path))?));
+    }
+    for (path, draft) in drafts {
+        draft.persist(path).map_err(io::Error::from).map_err(at(path))?;
+    }
+    Ok(())
 }
 
 /// Creates a file that must not exist yet.
@@ -43,7 +51,9 @@ pub fn create_whole(folder: &Path, fill: impl FnOnce(&Path) -> Result<(), Failur
         )
         .into());
     }
-    let draft = parent_of(folder).and_then(tempfile::tempdir_in).map_err(at(folder))?;
+    let draft = parent_of(folder)
+        .and_then(|parent| TempDir::with_prefix_in(DRAFT_PREFIX, parent))
+        .map_err(at(folder))?;
     fill(draft.path())?;
     Ok(std::fs::rename(&draft, folder).map_err(at(folder))?)
 }
@@ -55,6 +65,7 @@ pub fn at<E: std::fmt::Display>(path: &Path) -> impl Fn(E) -> FileError {
 
 fn prepare(path: &Path, text: &str, mode: u32) -> io::Result<NamedTempFile> {
     let mut file = tempfile::Builder::new()
+        .prefix(DRAFT_PREFIX)
         .permissions(Permissions::from_mode(mode))
         .tempfile_in(parent_of(path)?)?;
     file.write_all(text.as_bytes())?;
@@ -65,4 +76,21 @@ fn prepare(path: &Path, text: &str, mode: u32) -> io::Result<NamedTempFile> {
 fn parent_of(path: &Path) -> io::Result<&Path> {
     let parent = path.parent().unwrap_or(path);
     std::fs::create_dir_all(parent).map(|()| parent)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Symptom: a renewal on a full disk left the new key beside the old certificate, and the node could not restart.
+    #[test]
+    fn no_file_is_replaced_if_one_cannot_be_written() {
+        let folder = tempfile::tempdir().unwrap();
+        let key = folder.path().join("tls.key");
+        replace(&key, "old").unwrap();
+        let impossible = key.join("tls.crt");
+        replace_together(&[(&key, "new"), (&impossible, "new")]).unwrap_err();
+        assert_eq!(std::fs::read_to_string(&key).unwrap(), "old");
+        assert_eq!(folder.path().read_dir().unwrap().count(), 1);
+    }
 }
