@@ -177,7 +177,7 @@ async fn the_directory_of_another_node_cluster_number_of_partitions_or_engine_is
         .refuses_with(
             78,
             &["--partitions", "8"],
-            &["log.redb", "partitions 16,", "partitions 8", "leave out"],
+            &["log.redb", "partitions 16,", "partitions 8", "give the stored number"],
         )
         .await;
     single

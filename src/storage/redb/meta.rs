@@ -438,7 +438,7 @@ fn describe(identity: &Identity) -> [(&'static str, String, &'static str); 3] {
         (
             "partitions",
             text(identity.partitions),
-            "leave out --partitions. The number is fixed when a cluster is created; only `kapu restore --partitions` changes it",
+            "give the stored number with --partitions. It is fixed when a cluster is created; only `kapu restore --partitions` changes it",
         ),
     ]
 }
