@@ -112,8 +112,12 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
             note("cancelled; nothing was changed");
             return Ok(Exit::No);
         }
-        // The other nodes may have returned while the question was open.
+        // The question may have been open for a long time.
         old.check_stopped(credentials).await?;
+        if stored_home(&env).map_err(refuse)? != home || last_entries(&env, &home).await.map_err(refuse)? != last {
+            let why = "the data directory has changed while the question was open; run this command again";
+            return Err(Failure::new(Exit::No, why));
+        }
     }
     old.remember()?;
     if let Some(token) = first_token {

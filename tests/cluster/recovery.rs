@@ -1,5 +1,6 @@
 //! A cluster that lost its majority for good, and is recovered from the remaining node.
 
+use std::path::Path;
 use std::process::Output;
 
 use kapu::client::Client;
@@ -296,15 +297,34 @@ async fn a_recovery_looks_for_the_old_nodes_again_after_its_question() {
     let (mut cluster, folder) = (Cluster::start(3).await, tempfile::tempdir().unwrap());
     cluster.acquainted(4).await;
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
-    let mut command = cluster.at(&[]);
-    command.env("KAPU_DATA_DIR", cluster.data_dir(NodeId(3)));
-    let mut terminal = Terminal::start(&command, folder.path(), "\"$KAPU\" recover");
-    terminal.shows("Type yes").await;
+    let mut terminal = ask_to_recover(&cluster, NodeId(3), folder.path()).await;
     cluster.start_node(NodeId(1));
     cluster.start_node(NodeId(2));
     cluster.ready().await;
     terminal.press("yes\n");
     terminal.shows("of the old cluster runs at").await;
+}
+
+#[tokio::test]
+async fn a_confirmation_counts_only_for_the_data_that_was_described() {
+    let (mut cluster, folder) = (Cluster::start(1).await, tempfile::tempdir().unwrap());
+    cluster.kill(NodeId(1));
+    let mut terminal = ask_to_recover(&cluster, NodeId(1), folder.path()).await;
+    cluster.start_all();
+    cluster.ready().await;
+    must_lock(&cluster.client().await, &name("new"), &owner("me"), HELD).await;
+    cluster.kill(NodeId(1));
+    terminal.press("yes\n");
+    terminal.shows("has changed while the question was open").await;
+}
+
+/// A terminal at which `kapu recover` waits for its confirmation.
+async fn ask_to_recover(cluster: &Cluster, id: NodeId, folder: &Path) -> Terminal {
+    let mut command = cluster.at(&[]);
+    command.env("KAPU_DATA_DIR", cluster.data_dir(id));
+    let terminal = Terminal::start(&command, folder, "\"$KAPU\" recover");
+    terminal.shows("Type yes").await;
+    terminal
 }
 
 /// Three stopped nodes that have founded a cluster. There was no election, so none of them has a cluster map.
