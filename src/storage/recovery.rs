@@ -12,7 +12,7 @@ use super::{Founded, Origin, StorageError, prepare};
 use crate::env::Env;
 use crate::types::{ClusterId, FencingToken};
 
-/// Stores the first token of a start or a recovery before it begins, so that a later recovery knows it without the log.
+/// Stores the first token of a start or a recovery before it begins, so that a later one knows it without the log.
 ///
 /// # Errors
 /// As [`super::open()`].

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kapu::node::{Env, storage};
+use kapu::types::FencingToken;
 use redb::{Database, TableDefinition};
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -533,6 +534,16 @@ async fn a_recovery_keeps_the_saved_locks_of_lost_commits() {
     let _node = single.start().await;
     assert!(single.token("new").await > 1 << 40);
     assert_eq!(lock("first-lock", "other").await, Some(1), "it is still held");
+}
+
+/// Symptom: a start with `--first-token` ended before an election. The next one lacked the flag, and repeated tokens.
+#[tokio::test]
+async fn a_start_uses_the_first_token_of_an_interrupted_one() {
+    for single in [Single::new(), Single::used().await] {
+        storage::remember_first_token(&Env::system(&single.data()).unwrap(), FencingToken(7000)).unwrap();
+        let _node = single.start().await;
+        assert_eq!(single.token("a").await, 7000);
+    }
 }
 
 /// Symptom: the entry with the first token was among the lost commits, and the tokens fell after the recovery.

@@ -16,6 +16,7 @@ use crate::node::{Node, StartError, check_settings};
 use crate::security::Credentials;
 use crate::status::NodeStatus;
 use crate::storage::{self, Home};
+use crate::types::FencingToken;
 use crate::{server, service};
 
 /// The timeout of a status request to the own client address.
@@ -41,29 +42,30 @@ pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) ->
     if let Some(home) = &home {
         rivals::check_before_listening(&env, home, config, credentials).await?;
     }
-    store_first_token(&env, config, home.as_ref())
+    let first_token = raise_first_token(&env, config, home.as_ref())
         .await
         .map_err(not_started)?;
-    let builder = service::builder(env, config.node.clone(), config.first_token);
+    let builder = service::builder(env, config.node.clone(), first_token);
     match &config.join {
         None => builder.start().await.map_err(not_started),
         Some(endpoints) => join(builder, home, endpoints, config, credentials).await,
     }
 }
 
-/// Stores a new `--first-token`. That cannot be undone, so a member first checks its other settings.
-async fn store_first_token(env: &Env, config: &ServeConfig, home: Option<&Home>) -> Result<(), StartError> {
-    if config.first_token.0 <= 1 {
-        return Ok(());
-    }
-    if home.is_some() {
-        // The flag often stays in the settings. Later starts then need not read the log twice.
-        if Some(config.first_token) <= storage::stored_first_token(env)? {
-            return Ok(());
+/// Stores `--first-token` if it is the highest so far, and returns the highest. An earlier start may have ended before
+/// its value reached the log.
+async fn raise_first_token(env: &Env, config: &ServeConfig, home: Option<&Home>) -> Result<FencingToken, StartError> {
+    let stored = storage::stored_first_token(env)?.unwrap_or(FencingToken(1));
+    if config.first_token < stored {
+        tracing::info!("all new tokens are at least {stored}, the --first-token of an earlier command");
+    } else if config.first_token > stored {
+        // This cannot be undone, so a member first checks its other settings.
+        if home.is_some() {
+            check_settings(env, &config.node).await?;
         }
-        check_settings(env, &config.node).await?;
+        storage::remember_first_token(env, config.first_token)?;
     }
-    Ok(storage::remember_first_token(env, config.first_token)?)
+    Ok(config.first_token.max(stored))
 }
 
 /// The status of the node that replies at the client address of this node, if that differs from the address on which it
