@@ -175,7 +175,7 @@ A flag overrides its KAPU_* variable, which overrides --config, which overrides 
     #[command(
         after_help = "Example, when two of three nodes are permanently lost, on the machine of the third:
   systemctl stop kapu
-  sudo -u kapu kapu recover --data-dir /var/lib/kapu
+  sudo -u kapu kapu recover --data-dir /var/lib/kapu --pause LONGEST_LEASE
   systemctl start kapu
 
 Changes that only the lost nodes had stored are lost: some of the last grants and releases.

@@ -27,16 +27,14 @@ use crate::storage::advice::FIRST_TOKEN;
 use crate::storage::{self, Home, StorageError};
 use crate::types::{ClusterId, FencingToken, PartitionId};
 
-const PAUSE_DEFAULT: Duration = Duration::from_secs(30);
-
 /// Arguments of `kapu recover`.
 #[derive(Debug, clap::Args)]
 pub struct RecoverArgs {
     /// The data directory of the remaining node, which must not run
     #[arg(long, env = "KAPU_DATA_DIR", value_name = "DIR", default_value = DATA_DIR_DEFAULT)]
     data_dir: PathBuf,
-    /// How long the new cluster grants no locks after its start; required after an interrupted recovery [default: 30s]
-    #[arg(long, value_name = "TIME", value_parser = duration::parse, allow_hyphen_values = true)]
+    /// How long the new cluster grants no locks after its start: your longest lease plus lock delay
+    #[arg(long, value_name = "TIME", required_unless_present = "dry_run", value_parser = duration::parse, allow_hyphen_values = true)]
     pause: Option<Duration>,
     /// End the pause of an earlier recovery; otherwise the longer pause counts
     #[arg(long)]
@@ -53,12 +51,6 @@ pub struct RecoverArgs {
     dry_run: bool,
 }
 
-impl RecoverArgs {
-    fn pause(&self) -> Duration {
-        self.pause.unwrap_or(PAUSE_DEFAULT)
-    }
-}
-
 /// Recovers a data directory.
 ///
 /// # Errors
@@ -67,14 +59,6 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     check_directory(&args.data_dir)?;
     let env = seams::node_env(GrpcNetwork::default(), &args.data_dir)?;
     let home = stored_home(&env).map_err(refuse)?;
-    let was_interrupted = storage::is_recovering(&env).map_err(refuse)?;
-    if was_interrupted && args.pause.is_none() && !args.dry_run {
-        return Err(Failure::new(
-            Exit::Usage,
-            "a recovery of this data directory was interrupted, and its pause may be lost. Give --pause with your \
-             longest lease plus lock delay",
-        ));
-    }
     let old_cluster = stored_cluster(&env, &home).await.map_err(refuse)?;
     // This comes first, so that nobody is advised to stop a healthy cluster.
     check_member(&old_cluster, home.node_id).map_err(refuse)?;
@@ -92,21 +76,21 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     let last = last_entries(&env, &home).await.map_err(refuse)?;
     note(warning(&home, &last));
     // An interrupted recovery has the old cluster id, and may have higher terms.
-    if args.dry_run && !was_interrupted {
+    if args.dry_run && !storage::is_recovering(&env).map_err(refuse)? {
         print(&table(&home, &last))?;
     }
     warn_if_damaged_or_outdated(&env, &home).await.map_err(refuse)?;
-    note_pause(&env, &home, args.pause()).await.map_err(refuse)?;
-    let first_token = first_token(&env, args.first_token.map(FencingToken), &last).map_err(refuse)?;
+    note_pause(&env, &home, args.pause).await.map_err(refuse)?;
+    let first_token = choose_first_token(&env, args.first_token.map(FencingToken), &last).map_err(refuse)?;
     let machines = service::machines(first_token.unwrap_or(FencingToken(1)));
     check_recovery(&env, &machines).await.map_err(refuse)?;
     if was_removed {
         warn_of_removal(&home);
     }
-    if args.dry_run {
-        note("this node can be recovered. To recover it, run this command without --dry-run");
+    let Some(pause) = args.pause.filter(|_| !args.dry_run) else {
+        note("this node can be recovered. To recover it, run this command without --dry-run, and with --pause");
         return Ok(Exit::Yes);
-    }
+    };
     if !args.yes {
         if !confirmed()? {
             note("cancelled; nothing was changed");
@@ -124,10 +108,8 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
         // An interrupted recovery may be repeated without the flag.
         storage::remember_first_token(&env, token).map_err(refuse)?;
     }
-    let cluster = recover(&env, &machines, args.pause(), args.end_pause)
-        .await
-        .map_err(refuse)?;
-    print(&next_steps(&home, cluster, &args))?;
+    let cluster = recover(&env, &machines, pause, args.end_pause).await.map_err(refuse)?;
+    print(&next_steps(&home, cluster, pause, args.end_pause))?;
     Ok(Exit::Yes)
 }
 
@@ -142,13 +124,13 @@ fn check_directory(data_dir: &Path) -> Result<(), Failure> {
     refuse_unfinished_restore(data_dir)
 }
 
-/// The higher of the `given` first token and that of an earlier command.
-fn first_token(
+/// The higher of the `given` first token and the stored one. The stored one alone is not enough if this node lacks
+/// partitions: only the operator knows their tokens.
+fn choose_first_token(
     env: &Env,
     given: Option<FencingToken>,
     last: &[(PartitionId, Option<Position>)],
 ) -> Result<Option<FencingToken>, StorageError> {
-    // Only the operator knows the tokens of partitions that this node lacks.
     let may_use_stored = given.is_some() || last.iter().all(|(_, last)| last.is_some());
     let first_token = given.max(storage::stored_first_token(env)?.filter(|_| may_use_stored));
     if let Some(token) = first_token.filter(|_| first_token != given) {
@@ -199,21 +181,20 @@ async fn warn_if_damaged_or_outdated(env: &Env, home: &Home) -> Result<(), Stora
     if storage::is_recovering(env)? {
         note(
             "a recovery of this data directory was interrupted, and may have raised its terms. So its last entries cannot be compared with those of \
-             other nodes. This node cannot start until you repeat the recovery, with --pause",
+             other nodes. This node cannot start until you repeat the recovery",
         );
     }
     Ok(())
 }
 
-async fn note_pause(env: &Env, home: &Home, pause: Duration) -> Result<(), StorageError> {
+async fn note_pause(env: &Env, home: &Home, pause: Option<Duration>) -> Result<(), StorageError> {
     let longest = longest_grant(env, home, &service::machines(FencingToken(1))).await?;
     note(format_args!(
-        "the new cluster grants no locks for at least {} (--pause). That must cover your longest lease plus lock delay, or a lock can have two \
+        "the new cluster grants no locks during --pause. That must cover your longest lease plus lock delay, or a lock can have two \
          holders. The longest lease on this disk has {} left, with its lock delay. Your clients may use longer ones",
-        format_duration(pause),
         format_duration(longest)
     ));
-    if longest > pause {
+    if pause.is_some_and(|pause| longest > pause) {
         note(
             "WARNING: --pause is shorter than that lease, so a lock that only the lost nodes had stored may get a second holder",
         );
@@ -235,8 +216,8 @@ fn table(home: &Home, last: &[(PartitionId, Option<Position>)]) -> String {
     format!("cluster {}\nPARTITION       TERM        INDEX\n{rows}", home.cluster_id)
 }
 
-fn next_steps(home: &Home, cluster: ClusterId, args: &RecoverArgs) -> String {
-    let or_longer = match args.end_pause {
+fn next_steps(home: &Home, cluster: ClusterId, pause: Duration, ends_pause: bool) -> String {
+    let or_longer = match ends_pause {
         true => "",
         false => ", or longer if an earlier recovery said so",
     };
@@ -246,7 +227,7 @@ fn next_steps(home: &Home, cluster: ClusterId, args: &RecoverArgs) -> String {
          Clients that start from now on need KAPU_CLUSTER={cluster}, or only the address of this node as endpoint.\n\
          Then add new nodes, each with an empty data directory: kapu serve --join CLIENT_ADDR --peer-listen PEER_ADDR --listen ADDR --data-dir DIR\n",
         home.node_id,
-        format_duration(args.pause())
+        format_duration(pause)
     )
 }
 

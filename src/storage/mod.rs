@@ -314,7 +314,7 @@ pub enum StorageError {
         "{directory} is a copy of a data directory whose node was running or had crashed. It may lack the latest locks, so fencing tokens could \
          repeat. No other node can check that, because this one is the only voter of a partition. Start the node on the original, if that exists. If \
          the copy was made after the last run of the node had ended, start it once with --ignore-refusal. Otherwise, or if you are not sure, stop \
-         all other nodes, and run `kapu recover --data-dir {directory}`"
+         all other nodes, and run `kapu recover --data-dir {directory} --pause LONGEST_LEASE`"
     )]
     Copied {
         /// The data directory.

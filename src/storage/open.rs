@@ -339,7 +339,7 @@ fn open_log(
         let storage_id = meta.check_format()?;
         if !options.purpose.only_reads() && options.purpose != Purpose::Recover && meta.recovering()?.is_some() {
             return Err(
-                log.mismatch("has an unfinished recovery; run `kapu recover` on this data directory again, with --pause. If `kapu restore` has created it, empty it and repeat that command".to_owned())
+                log.mismatch("has an unfinished recovery; run `kapu recover` on this data directory again. If `kapu restore` has created it, empty it and repeat that command".to_owned())
             );
         }
         let obeys_refusal = !options.purpose.only_reads() && !options.purpose.deletes_refusal();

@@ -570,7 +570,14 @@ async fn a_recovery_knows_a_first_token_that_is_not_in_the_log() {
 async fn a_recovery_knows_the_first_token_of_an_earlier_one() {
     let single = Single::used().await;
     let recover = async |flags: &[&str]| {
-        stderr(&run(kapu().arg("recover").args(flags).arg("--data-dir").arg(single.data())).await)
+        stderr(
+            &run(kapu()
+                .args(["recover", "--pause=1s"])
+                .args(flags)
+                .arg("--data-dir")
+                .arg(single.data()))
+            .await,
+        )
     };
     recover(&["--yes", "--first-token=7000"]).await;
     for flags in [&[][..], &["--first-token=6000"]] {
@@ -644,14 +651,14 @@ async fn a_dry_run_reports_an_interrupted_recovery() {
 
 /// Symptom: `--pause 1h` was interrupted and repeated without the flag. The new cluster granted locks after 30 s.
 #[tokio::test]
-async fn an_interrupted_recovery_does_not_fall_back_to_the_default_pause() {
+async fn an_interrupted_recovery_is_repeated_only_with_a_pause() {
     let single = Single::new();
     single.cluster_id(&[]).await;
     storage::begin_recovery(&Env::system(&single.data()).unwrap()).unwrap();
     let mut recover = kapu();
     let output = run(recover.args(["recover", "--yes", "--data-dir"]).arg(single.data())).await;
     assert!(
-        output.status.code() == Some(2) && stderr(&output).contains("Give --pause"),
+        output.status.code() == Some(2) && stderr(&output).contains("--pause"),
         "{output:?}"
     );
     assert!(run(recover.arg("--pause=1h")).await.status.success());

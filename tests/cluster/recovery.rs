@@ -322,7 +322,7 @@ async fn a_confirmation_counts_only_for_the_data_that_was_described() {
 async fn ask_to_recover(cluster: &Cluster, id: NodeId, folder: &Path) -> Terminal {
     let mut command = cluster.at(&[]);
     command.env("KAPU_DATA_DIR", cluster.data_dir(id));
-    let terminal = Terminal::start(&command, folder, "\"$KAPU\" recover");
+    let terminal = Terminal::start(&command, folder, "\"$KAPU\" recover --pause 1s");
     terminal.shows("Type yes").await;
     terminal
 }

@@ -238,10 +238,10 @@ def test_a_copied_client_address_does_not_hide_the_nodes_that_run(tmp_path):
         kapu("backup", file, "--endpoints", first.address)
         first.process.terminate()
         first.process.wait()
-        assert "a node runs at" in kapu("recover", "--yes", "--data-dir", tmp_path / "1", code=1)
+        assert "a node runs at" in kapu("recover", "--yes", "--pause=30s", "--data-dir", tmp_path / "1", code=1)
         assert "a node runs at" in kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "new", code=1)
         cluster.kill()
-        kapu("recover", "--yes", "--data-dir", tmp_path / "1")
+        kapu("recover", "--yes", "--pause=30s", "--data-dir", tmp_path / "1")
         remembered = (tmp_path / "1/old-nodes").read_text()
         assert all(node.peer_address in remembered for node in cluster.nodes[1:]), "they may come back"
 
@@ -252,7 +252,7 @@ def test_a_recovery_finds_a_node_whose_client_address_is_wrong(tmp_path):
         poll(lambda: "kapu_feature_level 2" in first.get("/metrics").text)
         poll(lambda: all(node["address"] for node in first.status()["nodes"]))
         first.kill()
-        assert f"a node runs at {second.peer_address}" in kapu("recover", "--yes", "--data-dir", tmp_path / "1", code=1)
+        assert f"a node runs at {second.peer_address}" in kapu("recover", "--yes", "--pause=30s", "--data-dir", tmp_path / "1", code=1)
 
 
 def test_another_cluster_at_a_wrong_client_address_does_not_hide_a_node(tmp_path, tmp_path_factory):
@@ -263,11 +263,11 @@ def test_another_cluster_at_a_wrong_client_address_does_not_hide_a_node(tmp_path
         poll(lambda: "kapu_feature_level 2" in first.get("/metrics").text)
         poll(lambda: all(node["address"] for node in first.status()["nodes"]))
         first.kill()
-        assert f"a node runs at {second.peer_address}" in kapu("recover", "--yes", "--data-dir", tmp_path / "1", code=1)
+        assert f"a node runs at {second.peer_address}" in kapu("recover", "--yes", "--pause=30s", "--data-dir", tmp_path / "1", code=1)
         # The other cluster takes over both addresses.
         second.kill()
         other.kill()
         other.nodes[0].flags += ["--peer-listen", second.peer_address]
         other.heal()
         poll(lambda: second.peer_address in kapu("node", "list", "--endpoints", other.addresses[0], code=None))
-        assert "WARNING: a process listens at" in kapu("recover", "--yes", "--data-dir", tmp_path / "1")
+        assert "WARNING: a process listens at" in kapu("recover", "--yes", "--pause=30s", "--data-dir", tmp_path / "1")
