@@ -156,11 +156,17 @@ pub fn prepare(env: &Env) -> Result<(StorageId, Option<Home>), StorageError> {
 /// # Errors
 /// As [`open`].
 pub fn home(env: &Env) -> Result<Option<Home>, StorageError> {
-    let is_missing = |path: PathBuf| matches!(path.try_exists(), Ok(false));
-    match env.disk.directory() {
-        Some(directory) if file_names().all(|name| is_missing(directory.join(name))) => Ok(None),
-        _ => Ok(prepare(env)?.1),
+    match has_no_files(env) {
+        true => Ok(None),
+        false => Ok(prepare(env)?.1),
     }
+}
+
+/// Whether the data directory certainly has no data files. Each transaction would create one.
+pub(super) fn has_no_files(env: &Env) -> bool {
+    let is_missing = |path: PathBuf| matches!(path.try_exists(), Ok(false));
+    let directory = env.disk.directory();
+    directory.is_some_and(|directory| file_names().all(|name| is_missing(directory.join(name))))
 }
 
 /// Sets the log engine of a new data directory, before its first start.

@@ -5,14 +5,14 @@
 
 use rand::RngExt as _;
 
-use super::open::{change_meta, in_transaction};
+use super::open::{change_meta, has_no_files, in_transaction};
 use super::redb::LOG_FILE;
 use super::redb::last_run::LastRun;
 use super::{Founded, Origin, StorageError, prepare};
 use crate::env::Env;
 use crate::types::{ClusterId, FencingToken};
 
-/// Stores the first token of a start or a recovery before it begins, so that a later one knows it without the log.
+/// Stores `--first-token`, so that later starts and recoveries know it even if it never reached the log.
 ///
 /// # Errors
 /// As [`super::open()`].
@@ -21,11 +21,14 @@ pub fn remember_first_token(env: &Env, token: FencingToken) -> Result<(), Storag
     with_last_run(env, |last_run| last_run.raise_first_token(token.0))
 }
 
-/// The highest token that [`remember_first_token`] has stored.
+/// The highest token that [`remember_first_token`] has stored. A missing or empty directory stays unchanged.
 ///
 /// # Errors
 /// As [`super::open()`].
 pub fn stored_first_token(env: &Env) -> Result<Option<FencingToken>, StorageError> {
+    if has_no_files(env) {
+        return Ok(None);
+    }
     with_last_run(env, |last_run| Ok(last_run.first_token()?.map(FencingToken)))
 }
 

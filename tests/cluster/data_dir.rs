@@ -546,6 +546,17 @@ async fn a_start_uses_the_first_token_of_an_interrupted_one() {
     }
 }
 
+/// Symptom: a failed join left a file, and `kapu restore` refused the directory.
+#[test]
+fn reading_the_first_token_creates_no_data_directory() {
+    let single = Single::new();
+    assert_eq!(
+        storage::stored_first_token(&Env::system(&single.data()).unwrap()),
+        Ok(None)
+    );
+    assert!(!single.data().exists());
+}
+
 /// Symptom: the entry with the first token was among the lost commits, and the tokens fell after the recovery.
 #[tokio::test]
 async fn a_recovery_knows_a_first_token_that_is_not_in_the_log() {

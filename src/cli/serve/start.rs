@@ -56,16 +56,18 @@ pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) ->
 /// its value reached the log.
 async fn raise_first_token(env: &Env, config: &ServeConfig, home: Option<&Home>) -> Result<FencingToken, StartError> {
     let stored = storage::stored_first_token(env)?.unwrap_or(FencingToken(1));
-    if config.first_token < stored {
-        tracing::info!("all new tokens are at least {stored}, the --first-token of an earlier command");
-    } else if config.first_token > stored {
+    if config.first_token > stored {
         // This cannot be undone, so a member first checks its other settings.
         if home.is_some() {
             check_settings(env, &config.node).await?;
         }
         storage::remember_first_token(env, config.first_token)?;
     }
-    Ok(config.first_token.max(stored))
+    let highest = config.first_token.max(stored);
+    if highest > FencingToken(1) {
+        tracing::info!("--first-token {highest} is stored: partitions that this node leads grant no lower token");
+    }
+    Ok(highest)
 }
 
 /// The status of the node that replies at the client address of this node, if that differs from the address on which it
