@@ -25,6 +25,7 @@ use crate::status::{NodeInfo, NodeStatus};
 use crate::types::FencingToken;
 use crate::wire::backup::{BackupDecoder, MAGIC};
 pub(super) use marker::refuse_unfinished_restore;
+use marker::{DO_NOT_START, START_OVER};
 use summary::{NewCluster, Summary};
 
 /// The name of a cluster from `--rehearsal`.
@@ -100,7 +101,9 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
         let cannot_write = |error| Failure::cannot_write(data_dir, &error);
         marker::create(data_dir).map_err(cannot_write)?;
         if is_successor {
-            old_cluster.remember()?;
+            old_cluster
+                .remember()
+                .map_err(|failure| failed_write(failure.message))?;
         } else {
             // Nodes and clients that search for the old cluster by its name must not find this one.
             REHEARSAL.clone_into(&mut old.cluster);
@@ -118,8 +121,7 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
             rows,
         };
         let cluster = restore(&seams::node_env(GrpcNetwork::default(), data_dir)?, state).await;
-        let advice = "Empty the data directory before you try again";
-        let cluster = cluster.map_err(|error| Failure::new(Exit::No, format_args!("{error}. {advice}")))?;
+        let cluster = cluster.map_err(failed_write)?;
         marker::remove(data_dir).map_err(cannot_write)?;
         summary.restored = Some(NewCluster {
             cluster: name,
@@ -131,6 +133,10 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
         });
     }
     output.print(&summary).and(Ok(Exit::Yes))
+}
+
+fn failed_write(why: impl Display) -> Failure {
+    Failure::new(Exit::No, format_args!("{why}. {START_OVER}. {DO_NOT_START}"))
 }
 
 fn old_cluster<'a>(old: &'a NodeStatus, data_dir: &'a Path) -> OldCluster<'a> {
@@ -165,10 +171,11 @@ impl RestoreArgs {
     }
 
     fn unusable(&self, why: impl Display) -> Failure {
-        Failure::new(
-            Exit::No,
-            format_args!("{} cannot be restored: {why}", self.file.display()),
-        )
+        let message = format!("{} cannot be restored: {why}", self.file.display());
+        match self.check {
+            true => Failure::new(Exit::No, message),
+            false => Failure::new(Exit::No, format_args!("{message}. {DO_NOT_START}")),
+        }
     }
 }
 
@@ -188,9 +195,10 @@ pub(super) fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 fn check_empty(data_dir: &Path) -> Result<(), Failure> {
+    refuse_unfinished_restore(data_dir)?;
     let mut entries = data_dir.read_dir().into_iter().flatten().flatten();
     entries.find(|entry| entry.file_name() != "lost+found").map_or(Ok(()), |entry| {
-        let advice = "If an earlier attempt of `kapu restore` has created it, delete its files. Data of an old node is newer than a backup: see `kapu recover --help`";
+        let advice = "If an earlier restore has created it, or a node that started on the empty directory by mistake, stop that node and move its files away. Data of an old node is newer than a backup: see `kapu recover --help`";
         Err(Failure::new(Exit::Usage, format_args!("the data directory is not empty: {} exists. {advice}", entry.path().display())))
     })
 }

@@ -124,6 +124,7 @@ async fn serve(config: ServeConfig, mut signals: Signals, with_parent: bool) -> 
     let credentials = security.credentials.clone();
     let network = GrpcNetwork::new(security, config.peer_protocol);
     let env = seams::node_env(network.clone(), &config.data_dir)?;
+    refuse_unfinished_restore(&config.data_dir)?;
     let config = with_stored(config, &env).await?;
     advise_on_address(&config.node);
     let announcing = discover::announcing(&config)?;
@@ -201,7 +202,6 @@ fn leads_to(address: &str, listen: &str) -> bool {
 /// Fills in missing settings from the data directory, so that a node can be restarted without the settings with which
 /// it was created. Refuses a cluster, a node id or a number of partitions that differs from the stored one.
 async fn with_stored(mut config: ServeConfig, env: &Env) -> Result<ServeConfig, Failure> {
-    refuse_unfinished_restore(&config.data_dir)?;
     let home = storage::home(env).map_err(|error| not_started(error.into()))?;
     // Without this check, the flag on an empty directory would found a new cluster.
     if home.is_none() && config.node.ignore_refusal {

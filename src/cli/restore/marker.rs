@@ -1,7 +1,7 @@
 //! An empty file that marks a data directory until its restore is complete.
 //!
-//! The storage has its own mark, but needs many writes to store it. After a failure in these, a node would found a new
-//! cluster there, and repeat the tokens. An empty file usually fits even on a full disk.
+//! The mark in `log.redb` also blocks a start, but needs many writes. If a restore fails before that, a node would
+//! found a new cluster there, and repeat the tokens. An empty file usually fits even on a full disk.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -12,6 +12,11 @@ use crate::cli::exit::{Exit, Failure};
 use crate::storage::file::sync_directory;
 
 const MARKER: &str = "unfinished-restore";
+/// What to do after a restore has failed in its writes.
+pub(super) const START_OVER: &str = "Delete all files in the data directory, and repeat the restore";
+/// Without the marker, nothing stops a node.
+pub(super) const DO_NOT_START: &str =
+    "Do not start the node before a restore succeeds: it could found an empty cluster";
 
 /// Creates the marker, and the directory if needed. Fails if another restore has created the marker.
 pub(super) fn create(data_dir: &Path) -> io::Result<()> {
@@ -33,8 +38,7 @@ pub fn refuse_unfinished_restore(data_dir: &Path) -> Result<(), Failure> {
     Err(Failure::new(
         Exit::NeedsOperator,
         format_args!(
-            "`kapu restore` has not finished in {}. If it still runs, wait for it. Otherwise delete all files in that \
-             directory, and repeat the restore before you start the node",
+            "`kapu restore` has not finished in {}. Unless it still runs, it has failed. {START_OVER}. {DO_NOT_START}",
             data_dir.display()
         ),
     ))

@@ -184,7 +184,7 @@ impl OldCluster<'_> {
         has_same_origin.then_some("Both were recovered or restored from the same cluster")
     }
 
-    /// Stores the addresses at which the new node looks for rivals.
+    /// Stores the addresses at which the new node looks for rivals. The data directory must exist.
     pub fn remember(&self) -> Result<(), Failure> {
         let data_dir = self.data_dir;
         let addresses = self.addresses().into_iter().map(|address| (address, None)).collect();

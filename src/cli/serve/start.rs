@@ -7,6 +7,7 @@ use super::join::join;
 use super::not_started;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
+use crate::cli::restore::refuse_unfinished_restore;
 use crate::cli::rivals;
 use crate::cli::settings::ServeConfig;
 use crate::client::Client;
@@ -45,6 +46,8 @@ pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) ->
     let first_token = raise_first_token(&env, config, home.as_ref())
         .await
         .map_err(not_started)?;
+    // A restore may have begun since the first check.
+    refuse_unfinished_restore(&config.data_dir)?;
     let builder = service::builder(env, config.node.clone(), first_token);
     match &config.join {
         None => builder.start().await.map_err(not_started),
