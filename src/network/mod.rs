@@ -44,8 +44,8 @@ use crate::wire::FrameHeader;
 pub trait MessageSink: Send + Sync {
     /// Receives one message. Never blocks; may drop the message.
     fn deliver(&self, partition: PartitionId, message: Message);
-    /// Receives a message of a peer whose incarnation is not stored yet. It must not reach Raft: after a crash, this
-    /// node would accept an older disk of that peer.
+    /// Receives a message of a peer whose incarnation is not stored yet, as a hint for routing. It must not reach Raft:
+    /// after a crash, this node would accept an older disk of that peer.
     fn preview(&self, message: &Message);
 }
 

@@ -79,7 +79,7 @@ impl DiskWork {
     }
 }
 
-/// Replaces `remember` with a wrapper that times its writes. Returns the timer.
+/// Replaces `remember` with a wrapper that times its writes. Returns the timer. Earlier clones are not timed.
 #[must_use]
 pub fn time_fact_writes(remember: &mut Remember, clock: &Arc<dyn Clock>) -> Arc<DiskWork> {
     let writes = DiskWork::new(clock, limits::FACT_WRITE_TIME_MAX);

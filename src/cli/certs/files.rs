@@ -12,7 +12,7 @@ use crate::security::FileError;
 
 const SECRET: u32 = 0o600;
 const PUBLIC: u32 = 0o644;
-/// A command that is killed leaves its drafts behind, and they may contain keys.
+/// Lets an operator recognize the drafts of a killed command. They may contain keys.
 const DRAFT_PREFIX: &str = ".unfinished-kapu-";
 
 /// Creates or replaces a file, and its folder. It is secret if its name ends with `.key`.
@@ -21,6 +21,7 @@ pub fn replace(path: &Path, text: &str) -> Result<(), FileError> {
 }
 
 /// Like [`replace`], but writes all files before it replaces the first. So a full disk leaves all of them unchanged.
+/// A crash between the renames can still leave old and new files.
 pub fn replace_together(files: &[(&Path, &str)]) -> Result<(), FileError> {
     let mut drafts = Vec::new();
     for (path, text) in files {
