@@ -352,3 +352,12 @@ def test_a_channel_with_a_list_of_addresses_works_with_tls(secure, name):
     with secure.admin.channel(addresses, ("grpc.ssl_target_name_override", "127.0.0.1")) as channel:
         get = lock_pb2_grpc.LockServiceStub(channel).Get
         poll(lambda: get.future(lock_pb2.GetRequest(resource=name), timeout=TIMEOUT), lambda call: not call.exception())
+
+
+def test_a_renewal_warns_of_each_host_that_it_drops(tmp_path):
+    """Symptom: after a typing error in --hosts, curl refused the node, and nothing had warned of it."""
+    certs = tmp_path / "certs"
+    kapu("certs", "init", certs, "--nodes", "127.0.0.1")
+    assert "WARNING" not in kapu("certs", "node", certs, "extra", "--hosts", "kept,gone,10.0.0.1,fd00::1")
+    said = kapu("certs", "node", certs, "extra", "--hosts", "KEPT,10.0.0.9")
+    assert said.count("WARNING") == 3 and all(f"host {host}," in said for host in ["gone", "10.0.0.1", "fd00::1"]), said

@@ -1,6 +1,8 @@
 //! A small certificate authority in a folder, with keys of ECDSA P-256.
 
+use std::collections::BTreeSet;
 use std::fs::File;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,10 +13,12 @@ use rcgen::{
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use serde::{Deserialize, Serialize};
+use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
 use super::files::{at, replace, replace_together};
 use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::note;
 use crate::cli::seams::random_bytes;
 use crate::clock::{Clock as _, SystemClock, millis};
 use crate::security::{FileError, Identity, Tls, read_file};
@@ -126,10 +130,20 @@ impl Authority {
         for shared in [Tls::CA, Tls::REVOKED] {
             replace(&folder.join(shared), &read_file(&self.folder.join(shared))?)?;
         }
+        let old_hosts = hosts_in(&folder);
         replace_together(&[
             (&folder.join(Tls::KEY), &key.serialize_pem()),
             (&folder.join(Tls::CERTIFICATE), &certificate.pem()),
         ])?;
+        for host in old_hosts
+            .unwrap_or_default()
+            .difference(&hosts_in(&folder).unwrap_or_default())
+        {
+            note(format_args!(
+                "WARNING: the old certificate had the host {host}, and the new one does not. Clients such as curl will \
+                 refuse the node there. If that is a mistake, run this command again with all --hosts"
+            ));
+        }
         Ok(folder)
     }
 
@@ -192,6 +206,20 @@ impl Authority {
             &serde_json::to_string_pretty(records).expect("records are JSON"),
         )
     }
+}
+
+/// The hosts of the certificate in `folder`; `None` if it has none, or cannot be read.
+fn hosts_in(folder: &Path) -> Option<BTreeSet<String>> {
+    let der = CertificateDer::from_pem_file(folder.join(Tls::CERTIFICATE)).ok()?;
+    let (_, certificate) = parse_x509_certificate(&der).ok()?;
+    let host = |name: &GeneralName<'_>| match *name {
+        GeneralName::DNSName(name) => Some(name.to_lowercase()),
+        GeneralName::IPAddress(&[a, b, c, d]) => Some(IpAddr::from([a, b, c, d]).to_string()),
+        GeneralName::IPAddress(bytes) => Some(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_string()),
+        _ => None,
+    };
+    let names = certificate.subject_alternative_name().ok()??;
+    Some(names.value.general_names.iter().filter_map(host).collect())
 }
 
 /// The default of rcgen is P-384, whose handshakes take several times as long.
