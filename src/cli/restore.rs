@@ -198,7 +198,8 @@ fn check_empty(data_dir: &Path) -> Result<(), Failure> {
     refuse_unfinished_restore(data_dir)?;
     let mut entries = data_dir.read_dir().into_iter().flatten().flatten();
     entries.find(|entry| entry.file_name() != "lost+found").map_or(Ok(()), |entry| {
-        let advice = "If an earlier restore has created it, or a node that started on the empty directory by mistake, stop that node and move its files away. Data of an old node is newer than a backup: see `kapu recover --help`";
+        let advice = "Data of an old node is newer than a backup: see `kapu recover --help`. But if the files are from a restore \
+                      that was never used, or from a node that was started by mistake, move them away while no node runs";
         Err(Failure::new(Exit::Usage, format_args!("the data directory is not empty: {} exists. {advice}", entry.path().display())))
     })
 }
