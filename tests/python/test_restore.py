@@ -271,3 +271,21 @@ def test_another_cluster_at_a_wrong_client_address_does_not_hide_a_node(tmp_path
         other.heal()
         poll(lambda: second.peer_address in kapu("node", "list", "--endpoints", other.addresses[0], code=None))
         assert "WARNING: a process listens at" in kapu("recover", "--yes", "--pause=30s", "--data-dir", tmp_path / "1")
+
+
+def test_a_node_that_waits_to_join_does_not_start_on_data_that_appears(tmp_path):
+    """Symptom: it reported that it had joined, but ran the restored cluster. Both clusters granted the same lock."""
+    with Cluster(tmp_path, []) as cluster:
+        node, file = back_up_and_lose_the_disk(cluster)
+        # A restored node has the id 1.
+        (tmp_path / "new").mkdir()
+        joiner = Node(tmp_path / "new", 1, ["--join", node.address, "--peer-listen", free_address()])
+        cluster.nodes.append(joiner)
+        joiner.start()
+        joiner.logs("waiting for the cluster to join")
+        kapu("restore", file, "--rehearsal", "--pause=1s", "--data-dir", tmp_path / "new" / "1")
+        # With a peer address, the node replies before it has a cluster id that the joiner could compare.
+        node.flags += ["--peer-listen", node.peer_address]
+        node.start()
+        assert joiner.process.wait(TIMEOUT) == 78
+        assert "while this node waited to join" in joiner.log.read_text()

@@ -6,15 +6,17 @@ use super::discover::{Kind, Methods};
 use super::not_started;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
+use crate::cli::restore::refuse_unfinished_restore;
 use crate::cli::settings::ServeConfig;
 use crate::client::{Client, ClientError};
 use crate::clock::{Clock as _, SystemClock};
 use crate::config::check_reachable;
+use crate::env::Env;
 use crate::error::CallError;
 use crate::node::{JoinError, Node, NodeBuilder};
 use crate::security::Credentials;
 use crate::status::NodeStatus;
-use crate::storage::Home;
+use crate::storage::{self, Home};
 
 /// The pause between two attempts to reach the cluster.
 const STATUS_PAUSE: Duration = Duration::from_millis(250);
@@ -29,6 +31,7 @@ const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 /// # Errors
 /// [`Failure`] if the node cannot start, or if the cluster refuses it.
 pub async fn join(
+    env: &Env,
     builder: NodeBuilder,
     home: Option<Home>,
     endpoints: &[String],
@@ -39,6 +42,7 @@ pub async fn join(
     let searches = endpoints.iter().any(|text| Kind::split(text).0 != Kind::Address);
     let methods = searches.then(|| Methods::parse(endpoints, config)).transpose()?;
     let connect = async |endpoints| Client::connect_with(endpoints, credentials.clone()).await;
+    let is_new = home.is_none();
     let client = match (home, methods) {
         (None, Some(methods)) => search_until_admitted(&builder, &methods, config, credentials).await?,
         (None, None) => {
@@ -70,10 +74,30 @@ pub async fn join(
             client
         }
     };
+    if is_new {
+        check_directory_again(env, &client, config).await?;
+    }
     builder
         .join(&client.administrator(), &|words| note(words))
         .await
         .map_err(not_joined)
+}
+
+/// A new node holds no file while it waits. So a restore or a mount may have filled its data directory.
+async fn check_directory_again(env: &Env, client: &Client, config: &ServeConfig) -> Result<(), Failure> {
+    refuse_unfinished_restore(&config.data_dir)?;
+    match storage::home(env).map_err(|error| not_started(error.into()))? {
+        Some(home) if client.cluster().await? != Some(home.cluster_id) => Err(Failure::new(
+            Exit::NeedsOperator,
+            format_args!(
+                "data of cluster {} appeared in {} while this node waited to join. To run that cluster, start the \
+                 node without --join. To join another one, choose an empty data directory",
+                home.cluster_id,
+                config.data_dir.display()
+            ),
+        )),
+        _ => Ok(()),
+    }
 }
 
 fn not_joined(error: JoinError) -> Failure {

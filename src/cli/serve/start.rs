@@ -48,10 +48,10 @@ pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) ->
         .map_err(not_started)?;
     // A restore may have begun since the first check.
     refuse_unfinished_restore(&config.data_dir)?;
-    let builder = service::builder(env, config.node.clone(), first_token);
+    let builder = service::builder(env.clone(), config.node.clone(), first_token);
     match &config.join {
         None => builder.start().await.map_err(not_started),
-        Some(endpoints) => join(builder, home, endpoints, config, credentials).await,
+        Some(endpoints) => join(&env, builder, home, endpoints, config, credentials).await,
     }
 }
 
