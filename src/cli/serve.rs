@@ -125,13 +125,14 @@ async fn serve(config: ServeConfig, mut signals: Signals, with_parent: bool) -> 
     let network = GrpcNetwork::new(security, config.peer_protocol);
     let env = seams::node_env(network.clone(), &config.data_dir)?;
     refuse_unfinished_restore(&config.data_dir)?;
-    let config = with_stored(config, &env).await?;
+    let home = storage::home(&env).map_err(|error| not_started(error.into()))?;
+    let config = with_stored(config, &env, home.as_ref()).await?;
     advise_on_address(&config.node);
     let announcing = discover::announcing(&config)?;
     let node = tokio::select! {
         biased;
         _ = signals.next() => return Ok(Exit::Yes),
-        node = start::start(env, &config, &credentials) => node?,
+        node = start::start(env, home, &config, &credentials) => node?,
     };
     let clients = match Clients::listen(&config, &node, network, warnings.findings.subscribe()).await {
         Ok(clients) => clients,
@@ -201,8 +202,7 @@ fn leads_to(address: &str, listen: &str) -> bool {
 
 /// Fills in missing settings from the data directory, so that a node can be restarted without the settings with which
 /// it was created. Refuses a cluster, a node id or a number of partitions that differs from the stored one.
-async fn with_stored(mut config: ServeConfig, env: &Env) -> Result<ServeConfig, Failure> {
-    let home = storage::home(env).map_err(|error| not_started(error.into()))?;
+async fn with_stored(mut config: ServeConfig, env: &Env, home: Option<&Home>) -> Result<ServeConfig, Failure> {
     // Without this check, the flag on an empty directory would found a new cluster.
     if home.is_none() && config.node.ignore_refusal {
         let directory = config.data_dir.display();
@@ -213,7 +213,7 @@ async fn with_stored(mut config: ServeConfig, env: &Env) -> Result<ServeConfig, 
             ),
         ));
     }
-    check_cluster_id(&config, home.as_ref())?;
+    check_cluster_id(&config, home)?;
     let Some(home) = home else { return Ok(config) };
     let (given, node) = (config.given, &mut config.node);
     if !given.partitions {

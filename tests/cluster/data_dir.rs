@@ -663,8 +663,7 @@ async fn a_dry_run_reports_an_interrupted_recovery() {
 /// Symptom: `--pause 1h` was interrupted and repeated without the flag. The new cluster granted locks after 30 s.
 #[tokio::test]
 async fn an_interrupted_recovery_is_repeated_only_with_a_pause() {
-    let single = Single::new();
-    single.cluster_id(&[]).await;
+    let single = Single::used().await;
     storage::begin_recovery(&Env::system(&single.data()).unwrap()).unwrap();
     let mut recover = kapu();
     let output = run(recover.args(["recover", "--yes", "--data-dir"]).arg(single.data())).await;

@@ -23,11 +23,16 @@ use crate::{server, service};
 /// The timeout of a status request to the own client address.
 const OWN_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Starts the node. With `--join`, first waits until the cluster has admitted it.
+/// Starts the node. With `--join`, first waits until the cluster has admitted it. `home` is `None` for a new node.
 ///
 /// # Errors
 /// [`Failure`] if the node cannot start, or if the cluster refuses it.
-pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) -> Result<Node, Failure> {
+pub async fn start(
+    env: Env,
+    home: Option<Home>,
+    config: &ServeConfig,
+    credentials: &Credentials,
+) -> Result<Node, Failure> {
     if let Some(Ok(other)) = status_at_own_address(config, credentials).await {
         return Err(Failure::new(
             Exit::Usage,
@@ -39,7 +44,6 @@ pub async fn start(env: Env, config: &ServeConfig, credentials: &Credentials) ->
         ));
     }
     check_ports(config).await?;
-    let home = storage::home(&env).map_err(|error| not_started(error.into()))?;
     if let Some(home) = &home {
         rivals::check_before_listening(&env, home, config, credentials).await?;
     }
