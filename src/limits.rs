@@ -218,6 +218,14 @@ pub const BALANCE_TICKS: u32 = 50;
 /// The maximum number of ticks between two automatic attempts to transfer the leadership. The interval doubles after
 /// each failed attempt.
 pub const BALANCE_TICKS_MAX: u32 = 3200;
+/// A node gives up its leaderships if its writes to the log take this many times as long as those of most nodes.
+pub const SLOW_DISK_FACTOR: u32 = 4;
+/// A disk with faster writes than this does not become slow, however fast the others are.
+pub const SLOW_DISK_WRITE_TIME_MIN: Duration = Duration::from_millis(20);
+/// A disk counts as slow after slow writes in this number of election timeouts. Those without writes are skipped.
+pub const SLOW_DISK_PERIODS: usize = 5;
+/// The number of election timeouts for which a slow disk must be fast again: 30 s by default.
+pub const SLOW_DISK_END_PERIODS: u32 = 75;
 /// The maximum number of requests in progress in one partition. Above it, requests are refused as overloaded. A request
 /// that waits in the line of a lock does not count.
 pub const PENDING_REQUESTS_MAX: usize = 32 * 1024;

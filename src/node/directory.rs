@@ -14,6 +14,7 @@ use crate::clock::millis;
 use crate::config::NodeConfig;
 use crate::limits;
 use crate::map::{ClusterMap, Health, Report};
+use crate::node::slow_disks::SlowDisks;
 use crate::raft::Leadership;
 use crate::types::{NodeId, PartitionId, Term};
 
@@ -23,6 +24,7 @@ const LOAD_PERIODS: u64 = 8;
 pub struct Directory {
     own: NodeId,
     state: Mutex<State>,
+    slow_disks: Mutex<SlowDisks>,
     /// By partition, so that a new leader wakes only the requests for that partition.
     new_leaders: Vec<watch::Sender<()>>,
     election_ticks: u64,
@@ -73,6 +75,7 @@ impl Directory {
         Self {
             own: config.node_id,
             state: state.into(),
+            slow_disks: SlowDisks::new(config.node_id).into(),
             new_leaders: (0..=config.partitions).map(|_| watch::Sender::new(())).collect(),
             election_ticks: config.election_ticks.into(),
             tick: config.tick,
@@ -82,6 +85,7 @@ impl Directory {
 
     /// Follows the members of `map`. A new one is silent until its first heartbeat.
     pub fn set_map(&self, map: &ClusterMap) {
+        self.slow_disks().set_members(map.nodes.keys().copied());
         let mut state = self.lock();
         let new = Member {
             silent_ticks: u32::try_from(self.silence_ticks()).unwrap_or_default(),
@@ -99,12 +103,19 @@ impl Directory {
         for member in state.members.values_mut() {
             member.silent_ticks = member.silent_ticks.saturating_add(1);
         }
-        if state.tick.is_multiple_of(self.election_ticks) {
+        let ends_period = state.tick.is_multiple_of(self.election_ticks);
+        if ends_period {
             state
                 .claims
                 .iter_mut()
                 .for_each(|claim| claim.requests -= claim.requests.div_ceil(LOAD_PERIODS));
         }
+        drop(state);
+        self.slow_disks().tick(ends_period);
+    }
+
+    pub fn slow_disks(&self) -> MutexGuard<'_, SlowDisks> {
+        self.slow_disks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records a heartbeat. For one of this node, `is_impaired` must say only whether the disk hangs.

@@ -8,7 +8,7 @@ use crate::network::MessageSink;
 use crate::node::directory::Directory;
 use crate::node::mailboxes::Mailboxes;
 use crate::node::roster::NodeRoster;
-use crate::partition::mailbox::{Inbox, LoopSender, Queues};
+use crate::partition::mailbox::{Inbox, LoopSender, Queues, Troubles};
 use crate::partition::sleepers::Heartbeats;
 use crate::partition::{DiskWork, Event, Outbound};
 use crate::raft::{Body, Message, NodeHeartbeat};
@@ -45,15 +45,26 @@ impl Exchange {
 
     pub fn tick(&self) {
         self.directory.tick();
-        let (writes_hang, impaired) = (self.directory.own_writes_hang(), self.directory.impaired());
+        let slow = self.directory.slow_disks().nodes();
+        let troubles = Troubles {
+            writes_hang: self.directory.own_writes_hang(),
+            impaired: self.directory.impaired(),
+            slow,
+        };
         for event_loop in &self.loops {
-            event_loop.tick(writes_hang, impaired.clone());
+            event_loop.tick(troubles.clone());
         }
         // Sleeping leaders get no ticks, but they must hand over too.
         if self.fact_writes.hangs() {
-            for number in self.directory.own_leaders_in_turn() {
-                self.mailboxes.all()[number].push(Event::FactWritesHang);
-            }
+            self.tell_leaders_in_turn(|| Event::FactWritesHang);
+        } else if self.directory.slow_disks().have_changed() {
+            self.tell_leaders_in_turn(|| Event::Wake { checks_peers: false });
+        }
+    }
+
+    fn tell_leaders_in_turn(&self, event: fn() -> Event) {
+        for number in self.directory.own_leaders_in_turn() {
+            self.mailboxes.all()[number].push(event());
         }
     }
 
@@ -78,6 +89,7 @@ impl MessageSink for Exchange {
         if let Body::NodeHeartbeat(heartbeat) = &message.body {
             self.directory
                 .record(message.from, &heartbeat.led, heartbeat.is_impaired);
+            self.directory.slow_disks().record_peer(message.from, heartbeat.disk);
             if let Some((node, address)) = heartbeat
                 .moved
                 .as_ref()
@@ -111,6 +123,7 @@ impl Outbound for Exchange {
         Heartbeats {
             writes_hang,
             read_hangs,
+            writes,
             led,
             mut followed,
         }: Heartbeats,
@@ -120,6 +133,8 @@ impl Outbound for Exchange {
         }
         let disk_hangs = writes_hang || read_hangs || self.fact_writes.hangs();
         self.directory.record(self.own, &led, disk_hangs);
+        self.directory.slow_disks().record_writes(writes);
+        let disk = self.directory.slow_disks().own();
         let moved = self.roster.next_moved(|node| self.directory.hears(node));
         let message = |to| {
             let heartbeat = NodeHeartbeat {
@@ -127,6 +142,7 @@ impl Outbound for Exchange {
                 led: Arc::clone(&led),
                 followed: followed.remove(&to).unwrap_or_default(),
                 moved: moved.clone(),
+                disk,
             };
             (
                 PartitionId(0),

@@ -106,6 +106,7 @@ mod partitions;
 mod recovery;
 mod restore;
 mod roster;
+mod slow_disks;
 mod start;
 mod ticker;
 mod view;

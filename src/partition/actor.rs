@@ -19,7 +19,7 @@ use crate::partition::event_loop::{LoopWrites, SharedEffects};
 use crate::partition::failure::Failure;
 use crate::partition::fetcher::Fetcher;
 use crate::partition::log_clock::Now;
-use crate::partition::mailbox::Mailbox;
+use crate::partition::mailbox::{Mailbox, Troubles};
 use crate::partition::observer::Observer;
 use crate::partition::sleepers::{Heartbeats, Sleep, Summary};
 use crate::partition::snapshots::{SnapshotShared, SnapshotTasks};
@@ -182,10 +182,10 @@ impl Actor {
     }
 
     /// Processes the waiting events, and adds the write that they need to `writes`.
-    pub(super) fn begin_turn(&mut self, now: Now, impaired: &[NodeId], writes: &mut LoopWrites) -> Turn {
+    pub(super) fn begin_turn(&mut self, now: Now, troubles: &Troubles, writes: &mut LoopWrites) -> Turn {
         let is_last = self.events.iter().any(|event| matches!(event, Event::Stop));
         self.core.set_subscribed(self.shared.feed.has_subscribers());
-        self.core.set_impaired(impaired);
+        self.core.set_unfit_leaders(&troubles.impaired, &troubles.slow);
         self.events.drain(..).for_each(|event| self.core.handle(event));
         let (persist, flush) = self.core.begin_flush(now);
         writes.add(self.mailbox.slot(), self.partition, persist);

@@ -186,11 +186,6 @@ impl Core {
         self.has_subscribers = has_subscribers;
     }
 
-    /// As [`Raft::set_impaired`].
-    pub fn set_impaired(&mut self, nodes: &[NodeId]) {
-        self.raft.set_impaired(nodes);
-    }
-
     /// The leader, if this replica knows it. It returns itself only while it serves requests.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {

@@ -1,4 +1,4 @@
-//! Notices work on the disk that hangs. Raft itself sees only the writes to the log.
+//! Times the work on the disk, and notices if it hangs. Raft itself sees only the writes to the log.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,6 +11,33 @@ use crate::storage::{
     VisitRow,
 };
 use crate::types::PartitionId;
+
+/// How long some completed writes to the log have taken.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WriteTimes {
+    count: u32,
+    total: Duration,
+}
+
+impl WriteTimes {
+    /// The time of one write.
+    #[must_use]
+    pub const fn one(took: Duration) -> Self {
+        Self { count: 1, total: took }
+    }
+
+    /// Adds further writes.
+    pub fn add(&mut self, other: Self) {
+        self.count += other.count;
+        self.total += other.total;
+    }
+
+    /// `None` without writes.
+    #[must_use]
+    pub const fn mean(self) -> Option<Duration> {
+        self.total.checked_div(self.count)
+    }
+}
 
 /// The reads or the writes that are in progress.
 pub struct DiskWork {

@@ -6,17 +6,18 @@
 //! the number of partitions. The loop awaits only its queue and never blocks.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::config::NodeConfig;
-use crate::metrics::seconds;
 use crate::partition::actor::{Actor, Shared, Turn};
+use crate::partition::disk_work::WriteTimes;
 use crate::partition::event::Event;
 use crate::partition::failure::PanicWatch;
-use crate::partition::mailbox::{Inbox, Letter};
+use crate::partition::mailbox::{Inbox, Letter, Troubles};
 use crate::partition::sleepers::{Sleepers, Summary};
 use crate::raft::{Message, Persist, Position};
 use crate::storage::{Completion, LogWrite};
-use crate::types::{NodeId, PartitionId, PersistId};
+use crate::types::{PartitionId, PersistId};
 
 /// The maximum number of events in one iteration.
 const EVENTS_MAX: usize = 4096;
@@ -66,8 +67,10 @@ pub struct EventLoop {
     /// The partitions that get ticks.
     awake: Vec<usize>,
     sleepers: Sleepers,
-    /// The nodes that were impaired at the last tick.
-    impaired: Vec<NodeId>,
+    /// As of the last tick.
+    troubles: Troubles,
+    /// The writes since the last node heartbeats.
+    writes: WriteTimes,
     shared: Shared,
 }
 
@@ -87,7 +90,8 @@ impl EventLoop {
             actors: actors.into_iter().map(Some).collect(),
             ready: Vec::new(),
             turns: Vec::new(),
-            impaired: Vec::new(),
+            troubles: Troubles::default(),
+            writes: WriteTimes::default(),
             shared,
         }
     }
@@ -113,7 +117,7 @@ impl EventLoop {
             let Some(actor) = &mut self.actors[slot] else { continue };
             watch.0 = actor.partition();
             self.turns
-                .push((slot, actor.begin_turn(now, &self.impaired, &mut writes)));
+                .push((slot, actor.begin_turn(now, &self.troubles, &mut writes)));
         }
         self.write(writes);
     }
@@ -138,14 +142,15 @@ impl EventLoop {
     fn dispatch(&mut self, letter: Letter) {
         match letter {
             Letter::Event(slot, event) => self.push(slot, event),
-            Letter::Persisted(writes) => {
+            Letter::Persisted(writes, took) => {
+                self.writes.add(WriteTimes::one(took));
                 for (slot, id) in writes {
                     self.push(slot, Event::Persisted(id));
                 }
             }
-            Letter::Tick { writes_hang, impaired } => {
-                self.impaired = impaired;
-                self.tick(writes_hang);
+            Letter::Tick(troubles) => {
+                self.troubles = troubles;
+                self.tick();
             }
             Letter::Heartbeat(from, heartbeat) => {
                 for (slot, event) in self.sleepers.receive(from, &heartbeat) {
@@ -156,8 +161,8 @@ impl EventLoop {
     }
 
     /// Lets the partitions without work sleep, and passes a tick to the others.
-    fn tick(&mut self, writes_hang: bool) {
-        let fetch_hangs = self.shared.fetcher.hangs();
+    fn tick(&mut self) {
+        let (writes_hang, fetch_hangs) = (self.troubles.writes_hang, self.shared.fetcher.hangs());
         for slot in std::mem::take(&mut self.awake) {
             let Some(actor) = &mut self.actors[slot] else { continue };
             if let Some(sleep) = actor.try_sleep() {
@@ -175,6 +180,7 @@ impl EventLoop {
         events.into_iter().for_each(|(slot, event)| self.push(slot, event));
         if let Some(mut heartbeats) = heartbeats {
             heartbeats.read_hangs = fetch_hangs;
+            heartbeats.writes = std::mem::take(&mut self.writes);
             self.shared.outbound.send_heartbeats(heartbeats);
         }
     }
@@ -196,21 +202,24 @@ impl EventLoop {
     fn write(&self, LoopWrites { mut writes, ids }: LoopWrites) {
         let Some(last) = writes.last_mut() else { return };
         let sender = self.inbox.sender();
-        last.done = self.timed(move || sender.persisted(ids));
+        last.done = self.timed(move |took| sender.persisted(ids, took));
         self.shared.log.write(writes);
     }
 
-    /// Adds the time from now until the completion to the metrics.
-    fn timed(&self, done: impl FnOnce() + Send + 'static) -> Completion {
-        let Some(metrics) = self.shared.metrics.clone() else {
-            return Box::new(done);
-        };
+    /// Passes the time from now until the completion to `done`, and adds it to the metrics.
+    fn timed(&self, done: impl FnOnce(Duration) + Send + 'static) -> Completion {
         let (clock, began) = (Arc::clone(&self.shared.clock), self.shared.clock.now());
-        metrics.log_queue.inc();
+        let metrics = self.shared.metrics.clone();
+        if let Some(metrics) = &metrics {
+            metrics.log_queue.inc();
+        }
         Box::new(move || {
-            metrics.log_queue.dec();
-            metrics.log_write.observe(seconds(began, clock.now()));
-            done();
+            let took = clock.now().saturating_sub(began);
+            if let Some(metrics) = metrics {
+                metrics.log_queue.dec();
+                metrics.log_write.observe(took.as_secs_f64());
+            }
+            done(took);
         })
     }
 

@@ -9,6 +9,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -44,21 +45,27 @@ struct Counters {
     messages: AtomicUsize,
 }
 
+/// What the node knows at a tick about disks and peers that do not work well.
+#[derive(Clone, Default)]
+pub struct Troubles {
+    /// Whether any loop of the node has found that writes hang.
+    pub writes_hang: bool,
+    /// The nodes whose recent heartbeats have said that they are impaired.
+    pub impaired: Vec<NodeId>,
+    /// The nodes whose disks are much slower than the others.
+    pub slow: Vec<NodeId>,
+}
+
 /// What an event loop receives.
 pub enum Letter {
     /// An event for the partition at this position of the loop.
     Event(usize, Event),
     /// A tick of the clock, for all partitions of the loop.
-    Tick {
-        /// Whether any loop of the node has found that writes hang.
-        writes_hang: bool,
-        /// The nodes whose recent heartbeats have said that they are impaired.
-        impaired: Vec<NodeId>,
-    },
+    Tick(Troubles),
     /// A heartbeat of another node, for all partitions of the loop.
     Heartbeat(NodeId, Arc<NodeHeartbeat>),
-    /// Durable writes: for each, the slot of its partition and its id.
-    Persisted(Vec<(usize, PersistId)>),
+    /// Durable writes: for each, the slot of its partition and its id. Also how long they took together.
+    Persisted(Vec<(usize, PersistId)>, Duration),
 }
 
 /// The receiving end of all mailboxes of an event loop.
@@ -153,15 +160,15 @@ impl LoopSender {
     }
 
     /// Reports durable writes.
-    pub fn persisted(&self, writes: Vec<(usize, PersistId)>) {
-        drop(self.letters.send(Letter::Persisted(writes)));
+    pub fn persisted(&self, writes: Vec<(usize, PersistId)>, took: Duration) {
+        drop(self.letters.send(Letter::Persisted(writes, took)));
     }
 
     /// Sends a tick, unless one is already waiting.
-    pub fn tick(&self, writes_hang: bool, impaired: Vec<NodeId>) {
+    pub fn tick(&self, troubles: Troubles) {
         if !self.waiting.tick.swap(true, Ordering::Relaxed) {
             // An error means that the loop has ended.
-            let _ = self.letters.send(Letter::Tick { writes_hang, impaired });
+            let _ = self.letters.send(Letter::Tick(troubles));
         }
     }
 }
@@ -330,14 +337,14 @@ impl Inbox {
         let waiting = &self.sender.waiting;
         for letter in letters.iter() {
             match letter {
-                Letter::Tick { .. } => waiting.tick.store(false, Ordering::Relaxed),
+                Letter::Tick(_) => waiting.tick.store(false, Ordering::Relaxed),
                 Letter::Event(slot, Event::Message(_)) => {
                     self.counters[*slot].messages.fetch_sub(1, Ordering::Relaxed);
                 }
                 Letter::Heartbeat(..) => {
                     waiting.heartbeats.fetch_sub(1, Ordering::Relaxed);
                 }
-                Letter::Event(..) | Letter::Persisted(_) => {}
+                Letter::Event(..) | Letter::Persisted(..) => {}
             }
         }
     }
@@ -467,7 +474,7 @@ mod tests {
     #[test]
     fn ticks_that_wait_are_one_tick() {
         let mut queues = Queues::new(5, 2);
-        (0..10).for_each(|_| queues.senders[1].tick(false, Vec::new()));
+        (0..10).for_each(|_| queues.senders[1].tick(Troubles::default()));
         assert_eq!(queues.inboxes.iter_mut().map(drain).collect::<Vec<_>>(), [0, 1]);
     }
 }

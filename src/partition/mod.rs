@@ -35,7 +35,7 @@ pub mod watches;
 
 pub use actor::{Actor, Outbound, Shared};
 pub use core::{AppliedEntry, Core, Effects, Flush, Members};
-pub use disk_work::{DiskWork, state_store_logger, time_fact_writes, time_state_writes};
+pub use disk_work::{DiskWork, WriteTimes, state_store_logger, time_fact_writes, time_state_writes};
 pub use event::{AdminCallback, AdminRefusal, Event, Reply};
 pub use event_loop::EventLoop;
 pub use failure::Failure;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::limits;
+use crate::partition::disk_work::WriteTimes;
 use crate::partition::event::Event;
 use crate::raft::sleep::{Contact, silent_ticks_max};
 use crate::raft::{Leadership, NodeHeartbeat};
@@ -52,6 +53,8 @@ pub struct Heartbeats {
     pub writes_hang: bool,
     /// Whether a read for a follower hangs. The event loop sets this.
     pub read_hangs: bool,
+    /// The writes since the last heartbeats. The event loop sets this, too.
+    pub writes: WriteTimes,
     /// For all nodes.
     pub led: Arc<[Leadership]>,
     /// For each leader.
@@ -256,6 +259,7 @@ impl Sleepers {
         Heartbeats {
             writes_hang: self.replicas.iter().any(|replica| replica.summary.writes_hang),
             read_hangs: false,
+            writes: WriteTimes::default(),
             led: led.into(),
             followed,
         }

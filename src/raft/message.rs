@@ -213,6 +213,17 @@ pub struct NodeHeartbeat {
     pub followed: Vec<(PartitionId, Term)>,
     /// A node with its new peer address, which the cluster map of the sender lacks.
     pub moved: Option<(NodeId, String)>,
+    /// The speed of the sender's disk.
+    pub disk: DiskSpeed,
+}
+
+/// What a node says about its disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskSpeed {
+    /// The usual time of a recent write to the log, in microseconds; zero if it is unknown.
+    pub write_us: u32,
+    /// Whether the disk is so much slower than the others that the node should not lead.
+    pub is_slow: bool,
 }
 
 /// What a leader that serves requests says about its partition.

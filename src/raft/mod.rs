@@ -61,7 +61,9 @@ pub use fetch::Fetch;
 pub use leader::ProposeError;
 pub use log::{DurableLog, EntryReader};
 pub use membership::{Change, ChangeError, Member, Membership, Standing, is_membership};
-pub use message::{Body, Entry, HardState, Leadership, Message, NodeHeartbeat, Position, SnapshotEnd, SnapshotRows};
+pub use message::{
+    Body, DiskSpeed, Entry, HardState, Leadership, Message, NodeHeartbeat, Position, SnapshotEnd, SnapshotRows,
+};
 pub use ready::{Conflict, Persist, ReadState, Ready, Role, RoleChange};
 pub use reconfigure::{FollowerStatus, Missing, ReconfigureError};
 pub use replica::{Config, Raft};

@@ -4,13 +4,13 @@ use super::reader::{Field, Fields};
 use super::writer::{Value, append, encode_varint, nested};
 use super::{DecodeError, check_limit, decode_address};
 use crate::limits;
-use crate::raft::{Leadership, NodeHeartbeat, Position};
+use crate::raft::{DiskSpeed, Leadership, NodeHeartbeat, Position};
 use crate::types::{Index, NodeId, PartitionId, Term};
 
 /// An upper bound for its size: a number takes at most ten bytes.
 pub fn bytes_max(heartbeat: &NodeHeartbeat) -> usize {
     let moved = heartbeat.moved.as_ref().map_or(0, |(_, address)| 20 + address.len());
-    10 * (6 * heartbeat.led.len() + 2 * heartbeat.followed.len()) + moved
+    10 * (6 * heartbeat.led.len() + 2 * heartbeat.followed.len() + 2) + moved
 }
 
 pub fn encode(out: &mut Vec<u8>, heartbeat: &NodeHeartbeat) {
@@ -46,6 +46,11 @@ pub fn encode(out: &mut Vec<u8>, heartbeat: &NodeHeartbeat) {
         let fields = [(1, Value::Varint(node.0)), (2, Value::Bytes(address.as_bytes()))];
         nested(out, 4, |out| append(out, &fields));
     }
+    let DiskSpeed { write_us, is_slow } = heartbeat.disk;
+    append(
+        out,
+        &[(5, Value::Varint(write_us.into())), (6, Value::Varint(is_slow.into()))],
+    );
 }
 
 pub fn decode(mut fields: Fields<'_>) -> Result<NodeHeartbeat, DecodeError> {
@@ -66,6 +71,8 @@ pub fn decode(mut fields: Fields<'_>) -> Result<NodeHeartbeat, DecodeError> {
             2 => heartbeat.followed = decode_list(field, |partition, [term]| (partition, Term(term)))?,
             3 => heartbeat.is_impaired = field.bool()?,
             4 => heartbeat.moved = Some(decode_moved(field.message()?)?),
+            5 => heartbeat.disk.write_us = u32::try_from(field.varint()?).unwrap_or(u32::MAX),
+            6 => heartbeat.disk.is_slow = field.bool()?,
             _ => {}
         }
     }

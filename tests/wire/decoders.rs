@@ -17,8 +17,8 @@ use kapu::lock::{Acquire, Command, Holder, Outcome, Query, Request, Table};
 use kapu::machine::Ticket;
 use kapu::map::{ClusterMap, MapCommand, MapNode};
 use kapu::raft::{
-    Body, Entry, FollowerStatus, Leadership, Membership, Message, NodeHeartbeat, Position, Role, SnapshotEnd,
-    SnapshotRows,
+    Body, DiskSpeed, Entry, FollowerStatus, Leadership, Membership, Message, NodeHeartbeat, Position, Role,
+    SnapshotEnd, SnapshotRows,
 };
 use kapu::status::{NodeInfo, NodeStatus, PartitionStatus};
 use kapu::types::*;
@@ -454,6 +454,10 @@ fn frame() -> Bytes {
         Body::NodeHeartbeat(
             NodeHeartbeat {
                 is_impaired: true,
+                disk: DiskSpeed {
+                    write_us: 30_000,
+                    is_slow: true,
+                },
                 led: [Leadership::default(); 2].into(),
                 followed: vec![(PartitionId(1), Term(2))],
                 moved: Some((NodeId(3), "node-3:2072".to_owned())),

@@ -3571,6 +3571,12 @@ pub struct NodeHeartbeat {
     /// A node that has sent another peer address to the sender than the one in the cluster map. Usually there is none.
     #[prost(message, optional, tag = "4")]
     pub moved: ::core::option::Option<MovedNode>,
+    /// The usual time of a recent write to the log of the sender, in microseconds; zero if it is unknown.
+    #[prost(uint32, tag = "5")]
+    pub write_us: u32,
+    /// Whether the disk of the sender is so much slower than the others that it should not lead.
+    #[prost(bool, tag = "6")]
+    pub disk_is_slow: bool,
 }
 #[cfg_attr(
     feature = "node",

@@ -159,6 +159,9 @@ impl Cluster {
                 .is_some_and(|status| status.replica(partition).is_some_and(|own| own.has_state()))
         };
         let waits_for_lost = placement.incoming.iter().any(|node| self.is_lost(node.0));
+        // Without writes, a node cannot notice that its disk is fast again.
+        let first = placement.voters[0].0;
+        let is_slow = self.handle(first).is_some_and(|node| node.disk_is_slow());
         let rules = [
             (
                 voters.len() == wanted.min(healthy.len()),
@@ -180,7 +183,7 @@ impl Cluster {
                 "other nodes have its state",
             ),
             (
-                has_chosen_leaders || placement.voters[0].0 == leader.leader,
+                has_chosen_leaders || first == leader.leader || is_slow,
                 "its leader is not the one in the map",
             ),
             (

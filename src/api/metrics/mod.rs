@@ -112,6 +112,11 @@ impl Exporter {
             "1 if the disk does not complete writes or reads",
             gauge(self.node.disk_hangs()),
         );
+        out.register(
+            "kapu_disk_is_slow",
+            "1 if the node avoids leading, because its disk is much slower than the others",
+            gauge(self.node.disk_is_slow()),
+        );
         let warnings = Family::<_, Gauge>::default();
         for topic in Topic::ALL.map(Topic::name) {
             let is_set = status.findings.warnings.iter().any(|warning| warning.topic == topic);

@@ -21,7 +21,7 @@ enum Panel {
 use Panel::{Lines, Number, Problem, Rate, Row, Times};
 
 #[rustfmt::skip]
-const PANELS: [(&str, Panel); 40] = [
+const PANELS: [(&str, Panel); 41] = [
     ("Nodes down", Problem("sum(1 - up{@})")),
     ("Partitions without a leader", Problem("max(kapu_leaderless_partitions{@})")),
     ("Partitions that lack a replica", Problem("min(kapu_degraded_partitions{@})")),
@@ -45,6 +45,7 @@ const PANELS: [(&str, Panel); 40] = [
     ("Commit", Times("instance", "kapu_commit_duration_seconds_bucket{@}")),
     ("Write to the log", Times("instance", "kapu_log_write_duration_seconds_bucket{@}")),
     ("Sync of the disk", Times("instance", "kapu_disk_sync_duration_seconds_bucket{@}")),
+    ("Disk is too slow to lead", Lines("short", "instance", "kapu_disk_is_slow{@}")),
     ("Queued requests", Lines("short", "instance", "kapu_queued_requests{@}")),
     ("Queued writes", Lines("short", "instance", "kapu_queued_log_writes{@}")),
     ("Queued for a node", Lines("bytes", "peer", "sum by (peer) (kapu_peer_queue_bytes{@})")),

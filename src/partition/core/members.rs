@@ -1,5 +1,6 @@
 //! The members of a partition, and transfers of its leadership.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use super::Core;
@@ -25,6 +26,8 @@ pub struct Balance {
     backoff: u32,
     /// The term in which an operator has chosen the leader; that leader stays.
     chosen_in: Option<Term>,
+    /// The nodes whose disks are much slower than the others.
+    slow: Vec<NodeId>,
 }
 
 impl Core {
@@ -108,15 +111,41 @@ impl Core {
         }
     }
 
-    /// The voter that should lead in place of this replica according to the map, if it is live. A leader that an
-    /// operator has chosen stays until it loses the leadership.
+    /// Sets the nodes that should not lead: those that are impaired, and those with a much slower disk than the others.
+    pub fn set_unfit_leaders(&mut self, impaired: &[NodeId], slow: &[NodeId]) {
+        self.raft.set_impaired(impaired);
+        slow.clone_into(&mut self.balance.slow);
+    }
+
+    fn is_slow(&self, node: NodeId) -> bool {
+        self.balance.slow.contains(&node)
+    }
+
+    /// The voter that should lead in place of this replica according to the map, if it is live and not slow. A slow
+    /// leader also accepts the other voters. A leader that an operator has chosen stays until it loses the leadership.
     pub(super) fn next_leader(&self) -> Option<FollowerStatus> {
         let placement = self.following.placement().filter(|_| self.raft.may_serve())?;
         let is_old = placement.revision < self.raft.membership().revision();
-        if placement.voters[0] == self.raft.id() || is_old || self.balance.chosen_in == Some(self.raft.term()) {
+        if is_old || self.balance.chosen_in == Some(self.raft.term()) {
             return None;
         }
-        self.raft.live_follower(placement.voters[0])
+        match placement.voters[0] {
+            _ if self.is_slow(self.raft.id()) => self.faster_voter(&placement.voters),
+            first if first == self.raft.id() || self.is_slow(first) => None,
+            first => self.raft.live_follower(first),
+        }
+    }
+
+    /// The first of `voters` with the highest priority that can replace a slow leader now.
+    fn faster_voter(&self, voters: &[NodeId]) -> Option<FollowerStatus> {
+        let members = self.raft.membership().members();
+        let live = voters.iter().filter_map(|node| self.raft.live_follower(*node));
+        live.filter(|voter| members[&voter.node].is_voter && self.is_fit(voter) && !self.is_slow(voter.node))
+            .min_by_key(|voter| Reverse(members[&voter.node].priority))
+    }
+
+    fn is_fit(&self, follower: &FollowerStatus) -> bool {
+        self.is_close(follower) && !self.raft.is_impaired(follower.node)
     }
 
     /// Transfers the leadership to [`Core::next_leader`] at intervals, if that replica is up to date and not
@@ -129,8 +158,9 @@ impl Core {
             return;
         };
         balance.ticks = 0;
-        let is_fit = self.is_close(&next) && !self.raft.is_impaired(next.node);
-        let may_begin = is_fit && !self.raft.change_is_under_way() && !self.raft.disk_is_slow();
+        // If all disks are slow, an election would only add more writes.
+        let all_may_be_slow = self.raft.disk_is_slow() && !self.is_slow(self.raft.id());
+        let may_begin = self.is_fit(&next) && !self.raft.change_is_under_way() && !all_may_be_slow;
         if may_begin && self.raft.transfer_leader_to(next.node) {
             let backoff = limits::BALANCE_TICKS.max(2 * self.balance.backoff);
             self.balance.backoff = backoff.min(limits::BALANCE_TICKS_MAX);

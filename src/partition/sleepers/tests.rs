@@ -50,10 +50,9 @@ fn woken(mut sleepers: Sleepers, heartbeat: &NodeHeartbeat) -> Vec<Vec<usize>> {
 #[test]
 fn a_heartbeat_counts_only_for_the_partitions_and_terms_in_it() {
     let heartbeat = NodeHeartbeat {
-        is_impaired: false,
         led: [led(0, 5), led(1, 4), led(77, 5)].into(),
         followed: vec![(PartitionId(2), Term(5)), (PartitionId(3), Term(4))],
-        moved: None,
+        ..NodeHeartbeat::default()
     };
     assert_eq!(woken(asleep(5, Some(0)), &heartbeat), [[1, 3, 4]]);
 }

@@ -3,6 +3,7 @@
 mod disk;
 mod forwarding;
 mod limits;
+mod slow_disk;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -11,8 +11,8 @@ use crate::hlc::Hlc;
 use crate::limits;
 use crate::map::{ClusterMap, MapCommand, MapNode};
 use crate::raft::{
-    Body, Entry, FollowerStatus, Leadership, Membership, Message, NodeHeartbeat, Position, Role, SnapshotEnd,
-    SnapshotRows,
+    Body, DiskSpeed, Entry, FollowerStatus, Leadership, Membership, Message, NodeHeartbeat, Position, Role,
+    SnapshotEnd, SnapshotRows,
 };
 use crate::status::{NodeInfo, PartitionStatus};
 use crate::types::*;
@@ -107,6 +107,10 @@ fn node_heartbeat() -> impl Strategy<Value = NodeHeartbeat> {
     let followed = prop::collection::vec((partition(), counter().prop_map(Term)), 0..4);
     (prop::collection::vec(led, 0..4).prop_map(Arc::from), followed).prop_map(|(led, followed)| NodeHeartbeat {
         is_impaired: followed.is_empty(),
+        disk: DiskSpeed {
+            write_us: if followed.is_empty() { 0 } else { u32::MAX },
+            is_slow: followed.len() == 1,
+        },
         moved: (followed.len() == 1).then(|| (NodeId(u64::MAX), "a".repeat(limits::ADDRESS_BYTES_MAX))),
         led,
         followed,

@@ -1,0 +1,108 @@
+//! Three nodes with disks of different speeds.
+
+use std::io;
+use std::sync::atomic::AtomicU64;
+
+use super::*;
+use crate::admin::AdminRequest;
+use crate::clock::paused;
+use crate::env::{Disk, DiskFile};
+
+const PARTITIONS: u32 = 6;
+
+struct SlowDisk {
+    disk: Arc<dyn Disk>,
+    clock: Arc<dyn Clock>,
+    sync_ms: AtomicU64,
+}
+
+impl Disk for SlowDisk {
+    fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
+        self.disk.open(name)
+    }
+
+    fn pace(&self) -> BoxFuture<'_, ()> {
+        self.clock.sleep(Duration::from_millis(self.sync_ms.load(Relaxed)))
+    }
+
+    fn location(&self) -> String {
+        self.disk.location()
+    }
+}
+
+struct Three {
+    clock: Arc<dyn Clock>,
+    nodes: Vec<Node>,
+    disks: Vec<Arc<SlowDisk>>,
+}
+
+impl Three {
+    async fn start() -> Self {
+        let (clock, network) = (paused::clock(), MemoryNetwork::default());
+        let voters: BTreeMap<_, _> = (1..=3).map(|id| (NodeId(id), format!("node-{id}:1"))).collect();
+        let (mut nodes, mut disks) = (Vec::new(), Vec::new());
+        for &id in voters.keys() {
+            let (mut env, mut config) = (Env::memory(&network).unwrap(), NodeConfig::voter(id, &voters));
+            let disk = Arc::new(SlowDisk {
+                disk: env.disk,
+                clock: Arc::clone(&clock),
+                sync_ms: 1.into(),
+            });
+            disks.push(Arc::clone(&disk));
+            (env.disk, env.clock, config.partitions) = (disk, Arc::clone(&clock), PARTITIONS);
+            nodes.push(start(env, config, FencingToken(1)).await.unwrap());
+        }
+        let three = Self { clock, nodes, disks };
+        assert_eq!(three.run([1, 1, 1], 10).await, [2, 2, 2]);
+        three
+    }
+
+    /// Writes to one partition, while the others sleep. Returns how many partitions each node leads after that.
+    async fn run(&self, sync_ms: [u64; 3], seconds: u64) -> [usize; 3] {
+        for (disk, ms) in self.disks.iter().zip(sync_ms) {
+            disk.sync_ms.store(ms, Relaxed);
+        }
+        let end = self.clock.now() + Duration::from_secs(seconds);
+        while self.clock.now() < end {
+            for node in &self.nodes {
+                // Only the leader accepts it.
+                let _ = LockHandle::new(node.handle()).request(try_lock("a")).await;
+            }
+            self.clock.sleep(Duration::from_millis(200)).await;
+        }
+        let leaders = (0..PARTITIONS).map(|number| self.nodes[0].handle().leader(PartitionId(number)));
+        [1, 2, 3].map(|id| leaders.clone().filter(|leader| *leader == Some(NodeId(id))).count())
+    }
+}
+
+/// Symptom: one slow disk delayed the grants of a third of all locks, for as long as it was slow.
+#[tokio::test(start_paused = true)]
+async fn a_node_leads_nothing_while_its_disk_is_much_slower_than_the_others() {
+    let three = Three::start().await;
+    for sync_ms in [50, 300, 1000] {
+        assert_eq!(three.run([1, 1, sync_ms], 15).await[2], 0, "{sync_ms} ms");
+        let third = three.nodes[2].handle();
+        assert!(third.disk_is_slow() && third.is_live(third.id()));
+        assert_eq!(three.run([1, 1, 1], 20).await[2], 0);
+        assert_eq!(three.run([1, 1, 1], 20).await, [2, 2, 2]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaders_stay_if_each_commit_needs_a_slow_disk() {
+    let three = Three::start().await;
+    for sync_ms in [[100, 100, 100], [1, 1, 1], [1, 100, 100]] {
+        assert_eq!(three.run(sync_ms, 15).await, [2, 2, 2], "{sync_ms:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_operator_can_choose_a_leader_with_a_slow_disk() {
+    let three = Three::start().await;
+    assert_eq!(three.run([1, 1, 50], 10).await[2], 0);
+    for node in &three.nodes {
+        let request = AdminRequest::TransferLeader(PartitionId(0), Some(NodeId(3)));
+        let _ = node.handle().administer(request).await;
+    }
+    assert_eq!(three.run([1, 1, 50], 10).await[2], 1);
+}
