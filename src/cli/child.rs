@@ -14,14 +14,14 @@ mod terminal;
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, PipeReader, PipeWriter};
+use std::os::fd::AsFd;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Access, access};
-use rustix::io::Errno;
+use rustix::io::{Errno, ioctl_fionread};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_current_process_group, waitid};
 use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
 
@@ -56,6 +56,8 @@ pub struct Child {
     watcher: Option<tokio::process::Child>,
     /// The lease that the watcher knows.
     lease: Option<Lease>,
+    /// What [`Child::is_overdue`] was when the watcher was last replaced.
+    was_overdue: bool,
     terminal: Option<Terminal>,
     /// Whether the command was in the foreground when it ended.
     had_terminal: bool,
@@ -108,6 +110,7 @@ impl Child {
             failure: None,
             watcher: None,
             lease: None,
+            was_overdue: false,
             terminal: None,
             had_terminal: false,
             children,
@@ -145,6 +148,7 @@ impl Child {
     fn keep_watcher(&mut self) {
         let ended = self.watcher.as_mut().map(tokio::process::Child::try_wait);
         if matches!(ended, Some(Ok(Some(_)))) {
+            self.was_overdue = self.is_overdue();
             let started = helper::start_watcher(self.groups.own.leader());
             self.watcher = started.inspect_err(|failure| note(&failure.message)).ok();
             self.tell_watcher();
@@ -189,10 +193,13 @@ impl Child {
 
     /// Whether the command has run, after its end. False for example if the interpreter of a script is missing.
     pub fn has_run(&self) -> bool {
-        self.failure.as_ref().is_none_or(|(pipe, _)| {
-            let mut pipe = [PollFd::new(pipe, PollFlags::IN)];
-            poll(&mut pipe, Some(&Timespec::default())).unwrap_or(0) == 0
-        })
+        self.failure.as_ref().is_none_or(|(pipe, _)| !has_data(pipe))
+    }
+
+    /// Whether a watcher has begun to end the command, because it got no new lease in time.
+    pub fn is_overdue(&self) -> bool {
+        let pipe = self.watcher.as_ref().and_then(|watcher| watcher.stdout.as_ref());
+        self.was_overdue || pipe.is_some_and(has_data)
     }
 
     /// Whether the command is suspended by the user. If it stopped because it needs the terminal, and the terminal is
@@ -310,6 +317,10 @@ impl Child {
         let lent = terminal.filter(|terminal| terminal.is_with(self.groups.own.leader()));
         lent.inspect(|terminal| terminal.take_back()).is_some()
     }
+}
+
+fn has_data(pipe: impl AsFd) -> bool {
+    ioctl_fionread(pipe).is_ok_and(|bytes| bytes > 0)
 }
 
 fn catch(kind: SignalKind) -> Result<Stream, Failure> {

@@ -24,6 +24,9 @@ const LEASE_SENT_EVERY_MIN: Duration = Duration::from_millis(10);
 const LEASE_SENT_EVERY_MAX: Duration = SUSPEND_CHECK;
 /// A command that ends within this time after a signal was ended by it, also if --grace is shorter.
 const SIGNAL_EFFECT_MIN: Duration = Duration::from_secs(5);
+/// The exit code of the command does not count then: it may be 0 although the work is not complete.
+const RENEWED_TOO_LATE: &str =
+    "the command was stopped, because its lease was renewed too late; if that repeats, choose a longer --ttl";
 
 /// The command that runs under a lock.
 #[derive(Debug, clap::Args)]
@@ -137,7 +140,9 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
     let time_over = SystemClock.sleep(times.at_most.unwrap_or(Duration::MAX));
     tokio::pin!(time_over);
     loop {
-        warn(guards, &mut warned);
+        if !child.is_overdue() {
+            warn(guards, &mut warned);
+        }
         child.track_groups();
         if SystemClock.now() >= signal_until {
             child.forget_noted_groups();
@@ -168,6 +173,10 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
                         guards.cancel_at_least();
                     }
                     child.share_interrupt(exit);
+                    if child.is_overdue() && guards.is_held() {
+                        end(&mut child, grace).await;
+                        return Err(Failure::new(Exit::LockLost, RENEWED_TOO_LATE));
+                    }
                     // A signal may have ended only a shell, and not the work below it.
                     let was_signalled = signals.is_stopping || SystemClock.now() < signal_until;
                     if (was_signalled || is_by_signal(exit)) && guards.is_held() {

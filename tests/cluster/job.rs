@@ -217,6 +217,27 @@ async fn a_lost_lock_is_reported_even_if_the_watcher_stops_the_command_first() {
     assert_eq!(errors.matches("the lock was lost").count(), LOCKS, "{errors}");
 }
 
+/// Symptom: the command was stopped in the middle of its work, but `kapu` exited with 0.
+/// Cause: a renewal arrived in the last milliseconds of the lease, and the watcher learned of it too late.
+#[tokio::test]
+async fn a_command_that_the_watcher_has_stopped_has_failed_although_the_lock_is_held() {
+    let cluster = Cluster::start(1).await;
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let file = directory.path().join("pids");
+    let script = "trap 'exit 0' TERM; sleep 600 & echo $$ >> \"$0\"; wait";
+    let mut lock = Process::start(cluster.at(&["lock", "a", "--", "sh", "-c", script]).arg(&file));
+    pids(&file, 1).await;
+    let pipe = format!("/proc/{}/fd/0", watcher(&lock, None).await);
+    // A `Message::Lease` that has ended, with a grace of 10 s.
+    let lease = [0, 0, 10_000_000_000].map(u64::to_le_bytes);
+    until("the command is stopped", async || {
+        let _ = std::fs::write(&pipe, lease.as_flattened());
+        (!lock.is_running()).then_some(())
+    })
+    .await;
+    assert_eq!(lock.exit().await.code(), Some(76));
+}
+
 const CTRL_C: &str = "\x03";
 const CTRL_D: &str = "\x04";
 const CTRL_Z: &str = "\x1a";

@@ -94,7 +94,7 @@ pub fn launcher(command: &[OsString], failure: &PipeWriter) -> Result<Command, F
 }
 
 /// Starts the watcher of `group`. It runs until it is killed, or until this process has died and it has ended the
-/// group.
+/// group. It writes a byte to its stdout before it ends the group.
 ///
 /// # Errors
 /// [`Failure`] if it cannot be started.
@@ -107,7 +107,7 @@ pub fn start_watcher(group: Pid) -> Result<Child, Failure> {
         .arg("--back")
         .arg(nix::unistd::getpgrp().to_string())
         .stdin(Stdio::piped())
-        .stdout(Stdio::null())
+        .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .process_group(0)
         .kill_on_drop(true);
@@ -233,6 +233,8 @@ async fn watch(group: i32, back: i32) -> Result<Exit, Failure> {
     let group = Group::new(group);
     let mut groups = Groups::new(group);
     let grace = wait_for_end(io::stdin(), &mut groups);
+    // This fails if `kapu` has died.
+    let _ = rustix::io::write(io::stdout(), b"!");
     let terminal = Terminal::open();
     groups.signal(Signal::TERM);
     tokio::select! {
