@@ -311,6 +311,18 @@ impl Drop for LockGuard {
     }
 }
 
+impl State {
+    /// Returns whether those who wait for the loss must wake up. They need not for a longer lease.
+    fn renew(&mut self, now: Duration, sent: Duration, expires_in_ms: u64) -> bool {
+        let left = self.lease.expires_in(now);
+        match left.is_zero() {
+            true => self.ended = true,
+            false => self.lease.renew(sent, expires_in_ms),
+        }
+        self.ended || self.lease.expires_in(now) < left
+    }
+}
+
 impl Held {
     /// When to renew the lease.
     pub fn renew_at(&self) -> Duration {
@@ -348,13 +360,8 @@ impl Held {
     /// Applies a renewal, unless the guard was lost in the meantime: a loss that was reported must stay.
     pub fn extended(&self, sent: Duration, expires_in_ms: u64, waiters: u64) {
         self.state.send_if_modified(|state| {
-            let now = self.client.now();
-            let left = state.lease.expires_in(now);
-            state.ended |= left.is_zero();
-            state.lease.renew(sent, expires_in_ms);
             state.waiters = waiters;
-            // Who waits for the loss need not wake up for a longer lease.
-            state.ended || state.lease.expires_in(now) < left
+            state.renew(self.client.now(), sent, expires_in_ms)
         });
     }
 
@@ -416,5 +423,25 @@ impl Held {
     /// Identifies this hold, so that delayed requests do not affect a later hold of the same owner.
     const fn id(&self) -> HoldId {
         HoldId::Token(self.grant.fencing_token)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Symptom: `kapu lock` blamed a forced release, because the lost lock had a valid lease.
+    #[test]
+    fn a_lease_stays_expired_after_a_late_renewal() {
+        let mut state = State {
+            lease: Lease::granted(Duration::ZERO, 3000),
+            ended: false,
+            waiters: 0,
+            at_least_until: Duration::ZERO,
+            at_most_until: Duration::MAX,
+        };
+        let now = Duration::from_secs(3);
+        assert!(state.renew(now, now / 3, 3000));
+        assert!(state.ended && state.lease.expires_in(now).is_zero());
     }
 }
