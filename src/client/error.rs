@@ -107,6 +107,17 @@ impl ClientError {
         }
     }
 
+    /// The same error for a call that has made several requests within `total`.
+    #[cfg(feature = "node")]
+    pub(super) const fn with_timeout(mut self, total: Duration) -> Self {
+        if let Self::Unreachable { timeout, .. } | Self::NoLeader { timeout, .. } | Self::Overloaded { timeout, .. } =
+            &mut self
+        {
+            *timeout = total;
+        }
+        self
+    }
+
     /// Whether the cluster did not answer, or was overloaded. A limit that is reached ([`ClientError::Full`]) does not
     /// count.
     #[must_use]

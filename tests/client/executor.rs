@@ -51,6 +51,11 @@ impl World {
         self.lock().suspended += duration;
     }
 
+    /// Lets time pass while no task runs, as in a frozen process.
+    pub fn freeze(&self, duration: Duration) {
+        self.lock().now += duration;
+    }
+
     /// Drops all new tasks with this name.
     pub fn drop_tasks(&self, name: &'static str) {
         self.lock().dropped_tasks = Some(name);
@@ -190,7 +195,7 @@ impl Executor {
         let Some((&(at, _), _)) = state.timers.first_key_value().filter(|((at, _), _)| *at <= until) else {
             return false;
         };
-        state.now = at;
+        state.now = state.now.max(at);
         while let Some(timer) = state.timers.first_entry().filter(|timer| timer.key().0 <= at) {
             timer.remove().wake();
         }

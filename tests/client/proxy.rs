@@ -1,9 +1,10 @@
-//! A lease of etcd whose requests are delayed.
+//! Leases of etcd and waiting calls of REST whose requests are delayed or lost.
 
+use kapu::client::ClientError;
 use kapu::client::proxy::{LeaseId, Proxy};
 use kapu::clock::Clock as _;
 use kapu::types::{FencingToken, Identity, Info};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 
 use super::*;
 
@@ -135,4 +136,52 @@ fn the_sessions_of_a_lease_are_read_at_the_same_time() {
         assert!(proxy.time_to_live(lease).await.unwrap().unwrap().expires_in_ms > 0);
         assert_eq!(world.now() - began, round_trip * 4);
     });
+}
+
+/// A call that has just begun to wait for the lock `a`, and its result.
+fn waiting_call() -> (Executor, Cluster, oneshot::Receiver<Result<(), ClientError>>) {
+    let (mut executor, cluster, client) = setup();
+    let acquire = |owner| {
+        Acquire::new(
+            Resource::new("a").unwrap(),
+            Owner::new(owner).unwrap(),
+            600_000,
+            AcquisitionId(1),
+        )
+    };
+    cluster.apply(&acquire(b"holder").into());
+    let (proxy, wanted, (sender, result)) = (proxy_of(client, 1), acquire(b"waiter"), oneshot::channel());
+    let call = async move {
+        let _ = sender.send(proxy.wait_for_turn(&wanted, ms(600_000), std::future::pending()).await);
+    };
+    kapu::env::Spawn::spawn(&executor.world, "call", Box::pin(call));
+    executor.run_for(ms(100));
+    (executor, cluster, result)
+}
+
+/// Symptom: the error came after the place had ended. And when the node reached the leader again, it took the client
+/// out of the line, although that now waited at another node.
+#[test]
+fn a_call_at_a_node_that_is_cut_off_fails_in_time_and_keeps_its_place() {
+    let (mut executor, cluster, mut result) = waiting_call();
+    cluster.lock().faults.request_lost = 100;
+    executor.run_for(ms(kapu::limits::KEPT_PLACE_TTL_MS_MAX - 1_000));
+    assert!(result.try_recv().unwrap().unwrap_err().is_retryable());
+    cluster.lock().attempts.clear();
+    executor.run_for(ms(60_000));
+    assert_eq!(cluster.lock().attempts, []);
+}
+
+/// Symptom: the node took its own stall for a time without a leader, and ended the call.
+#[test]
+fn a_call_goes_on_after_its_node_was_frozen() {
+    let (mut executor, cluster, mut result) = waiting_call();
+    cluster.lock().faults.reply_lost = 100;
+    executor.run_for(ms(4_000));
+    cluster.lock().faults.reply_lost = 0;
+    executor.world.freeze(ms(8_000));
+    executor.run_for(ms(5_000));
+    cluster.force_unlock("a");
+    executor.run_for(ms(100));
+    result.try_recv().unwrap().unwrap();
 }

@@ -136,7 +136,8 @@ impl Client {
                 ClientError::NoLeader { timeout, reason }
             }
             (ClientError::NoLeader { timeout, .. }, None) if self.core.env.caller.finds_leader() => {
-                let reason = "a partition has no leader; if that lasts, `kapu status` shows which nodes are missing";
+                let reason = "a partition has no leader, or this node cannot reach it. Try another node; if that fails too, \
+                              `kapu status` shows which nodes are missing";
                 let reason = reason.to_owned();
                 ClientError::NoLeader { timeout, reason }
             }

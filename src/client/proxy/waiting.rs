@@ -14,6 +14,8 @@ use crate::types::{FencingToken, Resource};
 
 /// A request is repeated after a third of its lease, or after this time.
 const ATTEMPT_MAX: Duration = Duration::from_secs(5);
+/// The minimum time for a request after a failed one.
+const RETRY_MIN: Duration = Duration::from_secs(1);
 /// The pause after a request that got no place.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The minimum lease of a place without a session, so that it lasts until the next request.
@@ -79,7 +81,8 @@ impl Proxy {
     ///
     /// # Errors
     /// [`ClientError`] if a limit is reached, or if the cluster does not reply. `wanted` may hold the lock all the
-    /// same. If `stop` completes, this returns its error and keeps the place, for a call at another node.
+    /// same. If `stop` completes, this returns its error. Then, and if the cluster does not reply during the wait, the
+    /// place stays for a call at another node.
     pub async fn wait_for_turn(
         &self,
         wanted: &Acquire,
@@ -100,18 +103,21 @@ impl Proxy {
             ..wanted.clone()
         };
         let waiting = self.wait_in_line(waiter, until);
-        tokio::select! {
+        let result = tokio::select! {
             biased;
-            error = stop => {
-                place.forget();
-                return Err(error);
-            }
+            error = stop => Err(error),
             // After a stall of this node, `waiting` has a timeout error. So the end of the wait comes first.
-            () = self.client.env().clock.sleep(time) => drop(self.client.request(Request::Command(wanted.leave())).await?),
-            turn = waiting => drop(turn?),
-        }
+            () = self.client.env().clock.sleep(time) => {
+                self.client.request(Request::Command(wanted.leave())).await?;
+                Ok(())
+            }
+            turn = waiting => match turn {
+                Err(error) if !error.is_retryable() => return Err(error),
+                turn => turn.map(drop),
+            },
+        };
         place.forget();
-        Ok(())
+        result
     }
 
     /// If many places are taken, reads `name`, which fails if its partition has no leader. The call then takes no
@@ -149,18 +155,30 @@ impl Proxy {
         let client = &self.client;
         let attempt = Duration::from_millis(wanted.ttl_ms / 3).min(ATTEMPT_MAX);
         let (request, mut replied, mut in_doubt) = (wanted.waiting().into(), client.now(), false);
+        // After a failure: the time for the next request. The call must end while the place still exists.
+        let mut retry_time = None;
         loop {
-            let left = until.saturating_sub(client.now());
-            let answer = client.perform_waiting(&request, attempt, left).await;
-            match &answer {
-                Ok(answer) => (replied, in_doubt) = (client.now(), in_doubt || answer.in_doubt),
-                Err(error) => in_doubt |= !error.is_definite(),
-            }
-            match answer.map(|answer| answer.outcome) {
-                Ok(Outcome::Waiting { .. }) => continue,
-                Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => {}
-                Err(error) if error.is_retryable() && client.now() - replied < client.timeout() => {}
-                result => return Ok((result?, in_doubt)),
+            let left = until
+                .saturating_sub(client.now())
+                .min(retry_time.unwrap_or(Duration::MAX));
+            match client.perform_waiting(&request, attempt, left).await {
+                Ok(answer) => {
+                    (replied, retry_time, in_doubt) = (client.now(), None, in_doubt || answer.in_doubt);
+                    match answer.outcome {
+                        Outcome::Waiting { .. } => continue,
+                        Outcome::Busy(_) | Outcome::Paused { .. } => {}
+                        outcome => return Ok((outcome, in_doubt)),
+                    }
+                }
+                Err(error) => {
+                    let rest = client.timeout().saturating_sub(client.now() - replied);
+                    // One failure is not enough: this node itself may have been frozen.
+                    if !error.is_retryable() || rest < RETRY_MIN && retry_time.is_some() {
+                        return Err(error.with_timeout(client.timeout()));
+                    }
+                    in_doubt |= !error.is_definite();
+                    retry_time = Some(rest.max(RETRY_MIN));
+                }
             }
             client.env().clock.sleep(PAUSE).await;
         }
