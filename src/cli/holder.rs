@@ -138,6 +138,12 @@ pub async fn free(client: &Client, names: &[Resource], owner: &Owner, hold: Hold
             hold,
         }))
     };
-    // Every result is fine: either the lock was never granted, or its lease will end.
-    let _ = join_all(names.iter().map(unlock)).await;
+    for (name, result) in names.iter().zip(join_all(names.iter().map(unlock)).await) {
+        if result.is_err_and(|error| error.is_retryable()) {
+            note(format_args!(
+                "the cluster has not confirmed that this process has given up {name}. If it was in the line or had the \
+                 lock, it may block others until its lease ends: see `kapu get` and `kapu force-release`"
+            ));
+        }
+    }
 }

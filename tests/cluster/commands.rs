@@ -302,6 +302,22 @@ async fn a_cancelled_wait_leaves_no_lock() {
     .await;
 }
 
+/// Symptom: the process ended without a message. Later it got the lock, and blocked the others.
+#[tokio::test]
+async fn a_waiter_that_cannot_leave_the_line_says_so() {
+    let (mut cluster, folder) = (Cluster::start(1).await, tempfile::tempdir().unwrap());
+    must_lock(&cluster.client().await, &name("a"), &owner("the holder"), HELD).await;
+    let errors = folder.path().join("errors");
+    let mut command = cluster.at(&["lock", "a", "--wait", "1h", "--", "true"]);
+    let mut waiting = Process::start(command.stderr(std::fs::File::create(&errors).unwrap()));
+    let says = |text| std::fs::read_to_string(&errors).unwrap().contains(text);
+    until("it waits", async || says("next in line").then_some(())).await;
+    cluster.kill(NodeId(1));
+    waiting.signal(Signal::TERM);
+    assert_eq!(waiting.exit().await.code(), Some(143));
+    assert!(says("may block others"));
+}
+
 #[tokio::test]
 async fn a_benchmark_measures_cycles_and_holds_locks() {
     let cluster = Cluster::start(1).await;
