@@ -74,7 +74,8 @@ fn store(data_dir: &Path, addresses: &Addresses) -> io::Result<()> {
     file.as_file().set_permissions(Permissions::from_mode(0o644))?;
     file.write_all(String::from_iter(addresses.iter().map(line)).as_bytes())?;
     file.as_file().sync_all()?;
-    Ok(file.persist(data_dir.join(OLD_NODES)).map(drop)?)
+    file.persist(data_dir.join(OLD_NODES))?;
+    storage::file::sync_directory(data_dir)
 }
 
 /// Stores that a rival runs at `address`, which resolves to `sockets`. Earlier IP addresses stay, up to a limit: after

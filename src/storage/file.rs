@@ -69,13 +69,15 @@ fn open_file(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Makes the names of new files durable, and the name of the directory in its parent.
+/// Makes the names of new files durable, and the name of the directory in its parent, if that is readable.
 #[expect(clippy::disallowed_methods, reason = "only the production disk opens files")]
 pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
     let directory = directory.canonicalize()?;
     File::open(&directory)?.sync_all()?;
-    match directory.parent() {
-        Some(parent) => File::open(parent)?.sync_all(),
+    match directory.parent().map(File::open) {
+        // Then another user has usually created the directory.
+        Some(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        Some(parent) => parent?.sync_all(),
         None => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! Writes files that appear whole or not at all. Only their owner can read keys and tokens.
+//! Writes files that appear whole or not at all, and survive a power failure. Only their owner can read keys and tokens.
 
 use std::fs::Permissions;
 use std::io::{self, Write as _};
@@ -9,6 +9,7 @@ use tempfile::{NamedTempFile, TempDir};
 
 use crate::cli::exit::Failure;
 use crate::security::FileError;
+use crate::storage::file::sync_directory;
 
 const SECRET: u32 = 0o600;
 const PUBLIC: u32 = 0o644;
@@ -32,15 +33,15 @@ pub fn replace_together(files: &[(&Path, &str)]) -> Result<(), FileError> {
     for (path, draft) in drafts {
         draft.persist(path).map_err(io::Error::from).map_err(at(path))?;
     }
-    Ok(())
+    files.iter().try_for_each(|(path, _)| sync_name(path))
 }
 
 /// Creates a file that must not exist yet.
 pub fn create_secret(path: &Path, text: &str) -> Result<(), FileError> {
     prepare(path, text, SECRET)
         .and_then(|file| Ok(file.persist_noclobber(path)?))
-        .map(drop)
-        .map_err(at(path))
+        .map_err(at(path))?;
+    sync_name(path)
 }
 
 /// Creates a folder with what `fill` writes. An empty folder is replaced.
@@ -56,7 +57,13 @@ pub fn create_whole(folder: &Path, fill: impl FnOnce(&Path) -> Result<(), Failur
         .and_then(|parent| TempDir::with_prefix_in(DRAFT_PREFIX, parent))
         .map_err(at(folder))?;
     fill(draft.path())?;
-    Ok(std::fs::rename(&draft, folder).map_err(at(folder))?)
+    std::fs::rename(&draft, folder).map_err(at(folder))?;
+    Ok(sync_name(folder)?)
+}
+
+/// Makes a rename to `path` durable.
+fn sync_name(path: &Path) -> Result<(), FileError> {
+    sync_directory(&path.with_file_name(".")).map_err(at(path))
 }
 
 /// Adds the path to an error.
