@@ -312,7 +312,8 @@ impl Drop for LockGuard {
 }
 
 impl State {
-    /// Returns whether those who wait for the loss must wake up. They need not for a longer lease.
+    /// Renews the lease unless it has expired. Returns true if the hold has ended or the lease became shorter: only
+    /// then must a wait for the loss wake up.
     fn renew(&mut self, now: Duration, sent: Duration, expires_in_ms: u64) -> bool {
         let left = self.lease.expires_in(now);
         match left.is_zero() {

@@ -138,19 +138,19 @@ fn the_sessions_of_a_lease_are_read_at_the_same_time() {
     });
 }
 
+const SESSION: &str = ".session/0/s";
+
 /// A call that has just begun to wait for the lock `a`, and its result.
-fn waiting_call() -> (Executor, Cluster, oneshot::Receiver<Result<(), ClientError>>) {
+fn waiting_call(owner: &str) -> (Executor, Cluster, oneshot::Receiver<Result<(), ClientError>>) {
     let (mut executor, cluster, client) = setup();
-    let acquire = |owner| {
-        Acquire::new(
-            Resource::new("a").unwrap(),
-            Owner::new(owner).unwrap(),
-            600_000,
-            AcquisitionId(1),
-        )
+    let acquire = |name: &str, owner: &str| {
+        let (name, owner) = (Resource::new(name).unwrap(), Owner::new(owner.as_bytes()).unwrap());
+        Acquire::new(name, owner, 600_000, AcquisitionId(1))
     };
-    cluster.apply(&acquire(b"holder").into());
-    let (proxy, wanted, (sender, result)) = (proxy_of(client, 1), acquire(b"waiter"), oneshot::channel());
+    for name in ["a", SESSION] {
+        cluster.apply(&acquire(name, "holder").into());
+    }
+    let (proxy, wanted, (sender, result)) = (proxy_of(client, 1), acquire("a", owner), oneshot::channel());
     let call = async move {
         let _ = sender.send(proxy.wait_for_turn(&wanted, ms(600_000), std::future::pending()).await);
     };
@@ -163,7 +163,7 @@ fn waiting_call() -> (Executor, Cluster, oneshot::Receiver<Result<(), ClientErro
 /// out of the line, although that now waited at another node.
 #[test]
 fn a_call_at_a_node_that_is_cut_off_fails_in_time_and_keeps_its_place() {
-    let (mut executor, cluster, mut result) = waiting_call();
+    let (mut executor, cluster, mut result) = waiting_call("waiter");
     cluster.lock().faults.request_lost = 100;
     executor.run_for(ms(kapu::limits::KEPT_PLACE_TTL_MS_MAX - 1_000));
     assert!(result.try_recv().unwrap().unwrap_err().is_retryable());
@@ -175,7 +175,7 @@ fn a_call_at_a_node_that_is_cut_off_fails_in_time_and_keeps_its_place() {
 /// Symptom: the node took its own stall for a time without a leader, and ended the call.
 #[test]
 fn a_call_goes_on_after_its_node_was_frozen() {
-    let (mut executor, cluster, mut result) = waiting_call();
+    let (mut executor, cluster, mut result) = waiting_call("waiter");
     cluster.lock().faults.reply_lost = 100;
     executor.run_for(ms(4_000));
     cluster.lock().faults.reply_lost = 0;
@@ -184,4 +184,16 @@ fn a_call_goes_on_after_its_node_was_frozen() {
     cluster.force_unlock("a");
     executor.run_for(ms(100));
     result.try_recv().unwrap().unwrap();
+}
+
+#[test]
+fn a_failed_call_of_a_session_gives_up_its_place() {
+    let (mut executor, cluster, mut result) = waiting_call(SESSION);
+    cluster.lock().faults.request_lost = 100;
+    executor.run_for(ms(15_000));
+    result.try_recv().unwrap().unwrap_err();
+    cluster.lock().faults.request_lost = 0;
+    executor.run_for(ms(60_000));
+    cluster.force_unlock("a");
+    assert_eq!(cluster.holder("a"), None);
 }

@@ -15,7 +15,7 @@ use crate::types::{FencingToken, Resource};
 /// A request is repeated after a third of its lease, or after this time.
 const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 /// The minimum time for a request after a failed one.
-const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// The pause after a request that got no place.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The minimum lease of a place without a session, so that it lasts until the next request.
@@ -81,8 +81,8 @@ impl Proxy {
     ///
     /// # Errors
     /// [`ClientError`] if a limit is reached, or if the cluster does not reply. `wanted` may hold the lock all the
-    /// same. If `stop` completes, this returns its error. Then, and if the cluster does not reply during the wait, the
-    /// place stays for a call at another node.
+    /// same. If `stop` completes, this returns its error and keeps the place, for a call at another node. A place
+    /// without a session also stays if the cluster does not reply during the wait.
     pub async fn wait_for_turn(
         &self,
         wanted: &Acquire,
@@ -103,6 +103,9 @@ impl Proxy {
             ..wanted.clone()
         };
         let waiting = self.wait_in_line(waiter, until);
+        // The place of a session would last as long as the session.
+        let keeps_place = |error: &ClientError| error.is_retryable() && wanted.owner.session().is_none();
+        // An early return gives up the place.
         let result = tokio::select! {
             biased;
             error = stop => Err(error),
@@ -112,7 +115,7 @@ impl Proxy {
                 Ok(())
             }
             turn = waiting => match turn {
-                Err(error) if !error.is_retryable() => return Err(error),
+                Err(error) if !keeps_place(&error) => return Err(error),
                 turn => turn.map(drop),
             },
         };
@@ -156,14 +159,14 @@ impl Proxy {
         let attempt = Duration::from_millis(wanted.ttl_ms / 3).min(ATTEMPT_MAX);
         let (request, mut replied, mut in_doubt) = (wanted.waiting().into(), client.now(), false);
         // After a failure: the time for the next request. The call must end while the place still exists.
-        let mut retry_time = None;
+        let mut retry_timeout = None;
         loop {
             let left = until
                 .saturating_sub(client.now())
-                .min(retry_time.unwrap_or(Duration::MAX));
+                .min(retry_timeout.unwrap_or(Duration::MAX));
             match client.perform_waiting(&request, attempt, left).await {
                 Ok(answer) => {
-                    (replied, retry_time, in_doubt) = (client.now(), None, in_doubt || answer.in_doubt);
+                    (replied, retry_timeout, in_doubt) = (client.now(), None, in_doubt || answer.in_doubt);
                     match answer.outcome {
                         Outcome::Waiting { .. } => continue,
                         Outcome::Busy(_) | Outcome::Paused { .. } => {}
@@ -173,11 +176,11 @@ impl Proxy {
                 Err(error) => {
                     let rest = client.timeout().saturating_sub(client.now() - replied);
                     // One failure is not enough: this node itself may have been frozen.
-                    if !error.is_retryable() || rest < RETRY_MIN && retry_time.is_some() {
+                    if !error.is_retryable() || (rest < RETRY_TIMEOUT_MIN && retry_timeout.is_some()) {
                         return Err(error.with_timeout(client.timeout()));
                     }
                     in_doubt |= !error.is_definite();
-                    retry_time = Some(rest.max(RETRY_MIN));
+                    retry_timeout = Some(rest.max(RETRY_TIMEOUT_MIN));
                 }
             }
             client.env().clock.sleep(PAUSE).await;
