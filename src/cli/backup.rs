@@ -1,6 +1,5 @@
 //! `kapu backup`: copies all partitions of a running cluster into one file.
 
-use std::fs::File;
 use std::io::{self, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,6 +16,7 @@ use crate::cli::view::look;
 use crate::client::{Client, ClientError};
 use crate::clock::{Clock as _, SystemClock, millis};
 use crate::status::NodeStatus;
+use crate::storage::file::sync_directory;
 use crate::types::{ClusterId, PartitionId};
 use crate::wire::backup::{BackupDecoder, BackupEncoder};
 
@@ -84,7 +84,6 @@ pub async fn run(args: BackupArgs, client: &Client, output: Output) -> Result<Ex
 }
 
 impl BackupArgs {
-    #[expect(clippy::disallowed_methods, reason = "the file is not in a data directory")]
     async fn write_file(&self, client: &Client) -> Result<Written, Failure> {
         if let Ok(old) = self.file.symlink_metadata()
             && !(self.overwrite && old.is_file())
@@ -106,9 +105,7 @@ impl BackupArgs {
             false => file.persist_noclobber(&self.file),
         };
         renamed.map_err(|error| failed(error.error))?;
-        File::open(folder)
-            .and_then(|folder| folder.sync_all())
-            .map_err(failed)?;
+        sync_directory(&folder).map_err(failed)?;
         Ok(written)
     }
 

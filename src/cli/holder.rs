@@ -141,8 +141,8 @@ pub async fn free(client: &Client, names: &[Resource], owner: &Owner, hold: Hold
     for (name, result) in names.iter().zip(join_all(names.iter().map(unlock)).await) {
         if result.is_err_and(|error| error.is_retryable()) {
             note(format_args!(
-                "the cluster has not confirmed that this process has given up {name}. If it was in the line or had the \
-                 lock, it may block others until its lease ends: see `kapu get` and `kapu force-release`"
+                "the cluster did not reply. If this process had {name} or a place in its line, that may block others \
+                 until its lease ends: see `kapu get` and `kapu force-release`"
             ));
         }
     }

@@ -24,7 +24,7 @@ const LEASE_SENT_EVERY_MIN: Duration = Duration::from_millis(10);
 const LEASE_SENT_EVERY_MAX: Duration = SUSPEND_CHECK;
 /// A command that ends within this time after a signal was ended by it, also if --grace is shorter.
 const SIGNAL_EFFECT_MIN: Duration = Duration::from_secs(5);
-/// The exit code of the command does not count then: it may be 0 although the work is not complete.
+/// The error after the watcher has stopped the command. That may exit with 0 although its work is incomplete.
 const RENEWED_TOO_LATE: &str =
     "the command was stopped, because its lease was renewed too late; if that repeats, choose a longer --ttl";
 

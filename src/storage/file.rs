@@ -69,17 +69,17 @@ fn open_file(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Makes the names of new files durable, and the name of the directory in its parent, if that is readable.
+/// Makes the names of new files durable, and the name of the directory in its parent. Skips a directory that this user
+/// may not read, because it cannot be opened for a sync.
 #[expect(clippy::disallowed_methods, reason = "only the production disk opens files")]
 pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
-    let directory = directory.canonicalize()?;
-    File::open(&directory)?.sync_all()?;
-    match directory.parent().map(File::open) {
-        // Then another user has usually created the directory.
-        Some(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-        Some(parent) => parent?.sync_all(),
-        None => Ok(()),
+    for path in directory.canonicalize()?.ancestors().take(2) {
+        match File::open(path) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+            opened => opened?.sync_all()?,
+        }
     }
+    Ok(())
 }
 
 /// When a file was created, in microseconds since 1970, if its file system records that.

@@ -1,4 +1,5 @@
-//! Writes files that appear whole or not at all, and survive a power failure. Only their owner can read keys and tokens.
+//! Writes files that appear whole or not at all, and survive a power failure.
+//! Only their owner can read keys and tokens.
 
 use std::fs::Permissions;
 use std::io::{self, Write as _};
