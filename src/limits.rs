@@ -220,10 +220,15 @@ pub const BALANCE_TICKS: u32 = 50;
 pub const BALANCE_TICKS_MAX: u32 = 3200;
 /// A node gives up its leaderships if its writes to the log take this many times as long as those of most nodes.
 pub const SLOW_DISK_FACTOR: u32 = 4;
-/// A disk with faster writes than this does not become slow, however fast the others are.
+/// A disk starts to count as slow only if its writes take at least this long.
 pub const SLOW_DISK_WRITE_TIME_MIN: Duration = Duration::from_millis(20);
 /// A disk counts as slow after slow writes in this number of election timeouts. Those without writes are skipped.
 pub const SLOW_DISK_PERIODS: usize = 5;
+/// After this number of election timeouts without writes, a node reports no write time. Below [`SLOW_DISK_PERIODS`].
+pub const SLOW_DISK_IDLE_PERIODS: u32 = 3;
+/// A slow disk must become this many times as fast as the limits above. Otherwise a disk near these limits would move
+/// the leaders again and again.
+pub const SLOW_DISK_END_FACTOR: u32 = 2;
 /// The number of election timeouts for which a slow disk must be fast again: 30 s by default.
 pub const SLOW_DISK_END_PERIODS: u32 = 75;
 /// The maximum number of requests in progress in one partition. Above it, requests are refused as overloaded. A request

@@ -687,7 +687,7 @@ fn leadership_goes_back_only_when_the_preferred_node_is_no_longer_impaired() {
     (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
     replicas.elect(1);
     let mut leader_while_impaired = |node| {
-        replicas.node(1).core.set_unfit_leaders(&[node], &[]);
+        replicas.node(1).core.set_impaired_and_slow(&[node], &[]);
         replicas.pass(2 * limits::BALANCE_TICKS);
         replicas.leader()
     };
@@ -700,7 +700,7 @@ fn transfer_prefers_a_voter_that_is_not_impaired() {
     for (impaired, successor) in [(2, 3), (3, 2)] {
         let mut replicas = replicas();
         replicas.elect(0);
-        replicas.node(0).core.set_unfit_leaders(&[NodeId(impaired)], &[]);
+        replicas.node(0).core.set_impaired_and_slow(&[NodeId(impaired)], &[]);
         assert_eq!(replicas.node(0).try_transfer_leader(None), Ok(NodeId(successor)));
     }
 }

@@ -45,7 +45,7 @@ impl Exchange {
 
     pub fn tick(&self) {
         self.directory.tick();
-        let slow = self.directory.slow_disks().nodes();
+        let slow = self.directory.slow_disks().slow_nodes();
         let troubles = Troubles {
             writes_hang: self.directory.own_writes_hang(),
             impaired: self.directory.impaired(),
@@ -56,13 +56,13 @@ impl Exchange {
         }
         // Sleeping leaders get no ticks, but they must hand over too.
         if self.fact_writes.hangs() {
-            self.tell_leaders_in_turn(|| Event::FactWritesHang);
-        } else if self.directory.slow_disks().have_changed() {
-            self.tell_leaders_in_turn(|| Event::Wake { checks_peers: false });
+            self.notify_leaders_in_turn(|| Event::FactWritesHang);
+        } else if self.directory.slow_disks().must_wake_leaders() {
+            self.notify_leaders_in_turn(|| Event::Wake { checks_peers: false });
         }
     }
 
-    fn tell_leaders_in_turn(&self, event: fn() -> Event) {
+    fn notify_leaders_in_turn(&self, event: fn() -> Event) {
         for number in self.directory.own_leaders_in_turn() {
             self.mailboxes.all()[number].push(event());
         }
@@ -123,7 +123,7 @@ impl Outbound for Exchange {
         Heartbeats {
             writes_hang,
             read_hangs,
-            writes,
+            write_times,
             led,
             mut followed,
         }: Heartbeats,
@@ -133,7 +133,7 @@ impl Outbound for Exchange {
         }
         let disk_hangs = writes_hang || read_hangs || self.fact_writes.hangs();
         self.directory.record(self.own, &led, disk_hangs);
-        self.directory.slow_disks().record_writes(writes);
+        self.directory.slow_disks().record_writes(write_times);
         let disk = self.directory.slow_disks().own();
         let moved = self.roster.next_moved(|node| self.directory.hears(node));
         let message = |to| {

@@ -1,14 +1,15 @@
 //! Finds the nodes whose disks are much slower than those of the others.
 //!
-//! Each grant waits for the disk of the leader, but only for the faster followers. So such a node should not lead. Each
-//! node decides for itself, and says the result in its heartbeats. So all nodes agree, and do not pass a leadership
-//! back and forth. Time is counted in *periods* of one election timeout.
+//! A grant needs the disk of the leader, but not that of every follower. So a node with a slow disk should not lead.
+//! Each node decides for itself, and says the result in its heartbeats. So all nodes agree, and do not pass a
+//! leadership back and forth. Time is counted in *periods* of one election timeout.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::limits::{
-    BALANCE_TICKS, SLOW_DISK_END_PERIODS, SLOW_DISK_FACTOR, SLOW_DISK_PERIODS, SLOW_DISK_WRITE_TIME_MIN,
+    BALANCE_TICKS, SLOW_DISK_END_FACTOR, SLOW_DISK_END_PERIODS, SLOW_DISK_FACTOR, SLOW_DISK_IDLE_PERIODS,
+    SLOW_DISK_PERIODS, SLOW_DISK_WRITE_TIME_MIN,
 };
 use crate::partition::WriteTimes;
 use crate::raft::DiskSpeed;
@@ -23,6 +24,8 @@ pub struct SlowDisks {
     writes: WriteTimes,
     /// The mean time of a write in the last periods that had writes, the newest first.
     means: [Duration; SLOW_DISK_PERIODS],
+    /// The number of periods since the last one with writes.
+    idle_periods: u32,
     /// The disk of this node counts as slow for this number of further periods.
     slow_periods: u32,
     /// Sleeping leaders must wake during this number of further ticks.
@@ -43,34 +46,34 @@ impl SlowDisks {
         self.writes.add(writes);
     }
 
-    /// Records what a peer says. After its restart, its old write time counts until it has a new one.
     pub fn record_peer(&mut self, peer: NodeId, said: DiskSpeed) {
         let Some(known) = self.peers.get_mut(&peer) else { return };
-        if said.write_us > 0 {
-            known.write_us = said.write_us;
-        }
-        if std::mem::replace(&mut known.is_slow, said.is_slow) != said.is_slow {
+        if std::mem::replace(known, said).is_slow != said.is_slow {
             self.wake_leaders();
         }
     }
 
-    /// What this node says in its heartbeats.
+    /// What this node says in its heartbeats. If all disks slow down, old times must not make a busy peer look slow.
     pub fn own(&self) -> DiskSpeed {
+        let time = match self.idle_periods < SLOW_DISK_IDLE_PERIODS {
+            true => self.median().max(self.means[0]),
+            false => Duration::ZERO,
+        };
         DiskSpeed {
-            write_us: u32::try_from(self.median().as_micros()).unwrap_or(u32::MAX),
+            write_us: u32::try_from(time.as_micros()).unwrap_or(u32::MAX),
             is_slow: self.is_slow(),
         }
     }
 
     /// The nodes with slow disks, including this one.
-    pub fn nodes(&self) -> Vec<NodeId> {
+    pub fn slow_nodes(&self) -> Vec<NodeId> {
         let peers = self.peers.iter().filter(|(_, speed)| speed.is_slow);
         let own = self.is_slow().then_some(self.own);
         peers.map(|(node, _)| *node).chain(own).collect()
     }
 
-    /// Whether these nodes have changed recently.
-    pub const fn have_changed(&self) -> bool {
+    /// Whether the slow nodes have changed recently.
+    pub const fn must_wake_leaders(&self) -> bool {
         self.wake_ticks > 0
     }
 
@@ -82,21 +85,21 @@ impl SlowDisks {
     }
 
     fn end_period(&mut self) {
+        self.idle_periods = self.idle_periods.saturating_add(1);
         if let Some(mean) = std::mem::take(&mut self.writes).mean() {
+            self.idle_periods = 0;
             self.means.rotate_right(1);
             // Zero means unknown.
             self.means[0] = mean.max(Duration::from_micros(1));
         }
         let was_slow = self.is_slow();
-        let time = match was_slow {
-            // If all disks become slow together, the medians of the peers rise before this does.
-            false => self.means.into_iter().min().unwrap_or_default(),
-            // A disk near the limits must not move the leaders again and again.
-            true => 2 * self.median(),
-        };
-        self.slow_periods = match time >= SLOW_DISK_WRITE_TIME_MIN && self.majority_is_below(time / SLOW_DISK_FACTOR) {
-            true => SLOW_DISK_END_PERIODS,
-            false => self.slow_periods.saturating_sub(1),
+        self.slow_periods = if self.becomes_slow() || (was_slow && self.stays_slow()) {
+            SLOW_DISK_END_PERIODS
+        } else if self.peers.values().any(|peer| peer.is_slow) {
+            // That peer may need this node as its successor.
+            0
+        } else {
+            self.slow_periods.saturating_sub(1)
         };
         match (was_slow, self.is_slow()) {
             (false, true) => tracing::warn!(
@@ -122,10 +125,25 @@ impl SlowDisks {
         means[SLOW_DISK_PERIODS / 2]
     }
 
-    /// Whether the peers that write faster than `time` are a majority of all members.
-    fn majority_is_below(&self, time: Duration) -> bool {
-        let is_faster = |speed: &&DiskSpeed| (1..time.as_micros()).contains(&speed.write_us.into());
-        2 * self.peers.values().filter(is_faster).count() > self.peers.len() + 1
+    fn becomes_slow(&self) -> bool {
+        // The minimum rises later than the times of the peers. So no node is slow if all slow down together.
+        let time = self.means.into_iter().min().unwrap_or_default();
+        let faster = self.peer_times().filter(|peer| *peer < time / SLOW_DISK_FACTOR);
+        let with_this_node = self.peer_times().count() + 1;
+        self.idle_periods < SLOW_DISK_IDLE_PERIODS
+            && time >= SLOW_DISK_WRITE_TIME_MIN
+            && 2 * faster.count() > with_this_node
+    }
+
+    fn stays_slow(&self) -> bool {
+        let (time, fastest) = (SLOW_DISK_END_FACTOR * self.median(), self.peer_times().min());
+        time >= SLOW_DISK_WRITE_TIME_MIN && fastest.is_none_or(|peer| peer < time / SLOW_DISK_FACTOR)
+    }
+
+    /// The times of the peers that have written recently.
+    fn peer_times(&self) -> impl Iterator<Item = Duration> {
+        let known = self.peers.values().filter(|peer| peer.write_us > 0);
+        known.map(|peer| Duration::from_micros(peer.write_us.into()))
     }
 
     /// Each leader wakes twice: the first time, a busy event loop may not know the change yet.
@@ -165,6 +183,7 @@ mod tests {
             (19, &[1, 1], false),
             (100, &[1, 25], false),
             (100, &[1, 0], false),
+            (100, &[1, 1, 0], true),
             (100, &[1], false),
             (100, &[], false),
             (100, &[1, 1, 100], false),
@@ -173,6 +192,17 @@ mod tests {
             let found = write(&mut among(peers_ms), own_ms, SLOW_DISK_PERIODS);
             assert_eq!(found, is_slow, "{own_ms} ms among {peers_ms:?}");
         }
+    }
+
+    /// Symptom: all disks became slow, but only the busy nodes noticed that, and gave up their leaderships.
+    #[test]
+    fn a_node_reports_no_outdated_time() {
+        let mut disks = among(&[1, 1]);
+        write(&mut disks, 1, SLOW_DISK_PERIODS);
+        (0..SLOW_DISK_IDLE_PERIODS).for_each(|_| disks.tick(true));
+        assert_eq!(disks.own().write_us, 0);
+        write(&mut disks, 40, 1);
+        assert_eq!(disks.own().write_us, 40_000);
     }
 
     #[test]

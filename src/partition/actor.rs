@@ -185,7 +185,7 @@ impl Actor {
     pub(super) fn begin_turn(&mut self, now: Now, troubles: &Troubles, writes: &mut LoopWrites) -> Turn {
         let is_last = self.events.iter().any(|event| matches!(event, Event::Stop));
         self.core.set_subscribed(self.shared.feed.has_subscribers());
-        self.core.set_unfit_leaders(&troubles.impaired, &troubles.slow);
+        self.core.set_impaired_and_slow(&troubles.impaired, &troubles.slow);
         self.events.drain(..).for_each(|event| self.core.handle(event));
         let (persist, flush) = self.core.begin_flush(now);
         writes.add(self.mailbox.slot(), self.partition, persist);

@@ -186,6 +186,11 @@ impl Core {
         self.has_subscribers = has_subscribers;
     }
 
+    /// As [`Raft::set_impaired_and_slow`].
+    pub fn set_impaired_and_slow(&mut self, impaired: &[NodeId], slow: &[NodeId]) {
+        self.raft.set_impaired_and_slow(impaired, slow);
+    }
+
     /// The leader, if this replica knows it. It returns itself only while it serves requests.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {

@@ -70,7 +70,7 @@ pub struct EventLoop {
     /// As of the last tick.
     troubles: Troubles,
     /// The writes since the last node heartbeats.
-    writes: WriteTimes,
+    write_times: WriteTimes,
     shared: Shared,
 }
 
@@ -91,7 +91,7 @@ impl EventLoop {
             ready: Vec::new(),
             turns: Vec::new(),
             troubles: Troubles::default(),
-            writes: WriteTimes::default(),
+            write_times: WriteTimes::default(),
             shared,
         }
     }
@@ -143,7 +143,7 @@ impl EventLoop {
         match letter {
             Letter::Event(slot, event) => self.push(slot, event),
             Letter::Persisted(writes, took) => {
-                self.writes.add(WriteTimes::one(took));
+                self.write_times.add(WriteTimes::one(took));
                 for (slot, id) in writes {
                     self.push(slot, Event::Persisted(id));
                 }
@@ -180,7 +180,7 @@ impl EventLoop {
         events.into_iter().for_each(|(slot, event)| self.push(slot, event));
         if let Some(mut heartbeats) = heartbeats {
             heartbeats.read_hangs = fetch_hangs;
-            heartbeats.writes = std::mem::take(&mut self.writes);
+            heartbeats.write_times = std::mem::take(&mut self.write_times);
             self.shared.outbound.send_heartbeats(heartbeats);
         }
     }

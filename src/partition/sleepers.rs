@@ -54,7 +54,7 @@ pub struct Heartbeats {
     /// Whether a read for a follower hangs. The event loop sets this.
     pub read_hangs: bool,
     /// The writes since the last heartbeats. The event loop sets this, too.
-    pub writes: WriteTimes,
+    pub write_times: WriteTimes,
     /// For all nodes.
     pub led: Arc<[Leadership]>,
     /// For each leader.
@@ -259,7 +259,7 @@ impl Sleepers {
         Heartbeats {
             writes_hang: self.replicas.iter().any(|replica| replica.summary.writes_hang),
             read_hangs: false,
-            writes: WriteTimes::default(),
+            write_times: WriteTimes::default(),
             led: led.into(),
             followed,
         }

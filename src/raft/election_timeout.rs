@@ -66,7 +66,7 @@ impl ElectionTimeout {
     /// Whether the recent writes were so slow that the timeout is raised. Without writes, the state of the disk is
     /// unknown after some time.
     #[must_use]
-    pub const fn disk_is_slow(&self) -> bool {
+    pub const fn writes_raise_timeout(&self) -> bool {
         self.raised > self.shortest && self.idle < self.shortest
     }
 
@@ -148,9 +148,9 @@ mod tests {
     fn a_disk_without_writes_is_not_slow() {
         let mut timeout = ElectionTimeout::new(20);
         write(&mut timeout, 50);
-        assert!(timeout.disk_is_slow());
+        assert!(timeout.writes_raise_timeout());
         (0..20).for_each(|_| timeout.tick(false));
-        assert!(!timeout.disk_is_slow());
+        assert!(!timeout.writes_raise_timeout());
     }
 
     #[test]

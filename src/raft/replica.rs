@@ -78,6 +78,8 @@ pub struct Raft {
     pub(super) held_by_live: Index,
     pub(super) fetches: Fetches,
     pub(super) impaired: Vec<NodeId>,
+    /// The nodes whose disks are much slower than the others.
+    pub(super) slow: Vec<NodeId>,
     pub(super) behind: Vec<NodeId>,
     pub(super) offered: Option<(NodeId, Position)>,
     /// Once set, this replica accepts no more entries.
@@ -132,6 +134,7 @@ impl Raft {
             held_by_live: Index(0),
             fetches: Fetches::default(),
             impaired: Vec::new(),
+            slow: Vec::new(),
             behind: Vec::new(),
             offered: None,
             conflict: None,
@@ -461,8 +464,8 @@ impl Raft {
 
     /// Whether the recent writes were slow.
     #[must_use]
-    pub const fn disk_is_slow(&self) -> bool {
-        self.election_timeout.disk_is_slow()
+    pub const fn writes_raise_timeout(&self) -> bool {
+        self.election_timeout.writes_raise_timeout()
     }
 
     /// Whether the disk is fast enough for another election. While the last vote is still being written, another term

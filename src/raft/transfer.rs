@@ -36,7 +36,7 @@ impl Transfer {
 }
 
 impl Raft {
-    /// Starts a transfer to the best voter: one that is not impaired, then by priority and by progress. Returns that
+    /// Starts a transfer to the best voter: by [`Raft::successor_rank`], then by priority and by progress. Returns that
     /// voter, or `None` if this replica is not the leader, if a transfer is in progress, or if no live voter has
     /// replied to this leader.
     pub fn transfer_leader(&mut self) -> Option<NodeId> {
@@ -65,14 +65,27 @@ impl Raft {
 
     /// Sets the nodes that a leader avoids as its successors. A follower whose reads hang looks like any other, but as
     /// the leader it could not send old entries.
-    pub fn set_impaired(&mut self, nodes: &[NodeId]) {
-        nodes.clone_into(&mut self.impaired);
+    pub fn set_impaired_and_slow(&mut self, impaired: &[NodeId], slow: &[NodeId]) {
+        impaired.clone_into(&mut self.impaired);
+        slow.clone_into(&mut self.slow);
     }
 
-    /// Whether `node` is one of them.
+    /// Whether `node` is impaired.
     #[must_use]
     pub fn is_impaired(&self, node: NodeId) -> bool {
         self.impaired.contains(&node)
+    }
+
+    /// Whether the disk of `node` is much slower than the others.
+    #[must_use]
+    pub fn is_slow(&self, node: NodeId) -> bool {
+        self.slow.contains(&node)
+    }
+
+    /// Higher for a better leader: a slow node is better than an impaired one, and worse than any other.
+    #[must_use]
+    pub fn successor_rank(&self, node: NodeId) -> impl Ord + use<> {
+        (!self.is_impaired(node), !self.is_slow(node))
     }
 
     fn best_successor(&self) -> Option<NodeId> {
@@ -84,7 +97,7 @@ impl Raft {
             let has_replied = progress.active || progress.matched().0 > 0;
             let is_live = has_replied && self.live_follower(*node).is_some();
             is_live.then_some((
-                !self.is_impaired(*node),
+                self.successor_rank(*node),
                 progress.active,
                 voter.priority,
                 progress.matched(),

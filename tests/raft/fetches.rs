@@ -86,9 +86,10 @@ fn a_leader_whose_fetch_hangs_chooses_no_impaired_voter() {
         .into_iter()
         .find(|id| ![leader, fetch.to].contains(id))
         .unwrap();
-    lab.cluster.event(leader, |raft| raft.set_impaired(&[other]));
+    lab.cluster
+        .event(leader, |raft| raft.set_impaired_and_slow(&[other], &[]));
     assert_eq!(hang(&mut lab, &[leader], 12), 0);
-    lab.cluster.event(leader, |raft| raft.set_impaired(&[]));
+    lab.cluster.event(leader, |raft| raft.set_impaired_and_slow(&[], &[]));
     assert_eq!(hang(&mut lab, &[leader], 6), 1, "the voter is no longer impaired");
 }
 

@@ -118,12 +118,12 @@ groups:
           description: "The error of the client names the setting. `kapu list` and `kapu list --waiting` show what takes the room."
 
       - alert: KapuSlowDisk
-        expr: histogram_quantile(0.99, rate(kapu_log_write_duration_seconds_bucket[5m])) > 0.1
+        expr: histogram_quantile(0.99, rate(kapu_log_write_duration_seconds_bucket[5m])) > 0.1 or (histogram_quantile(0.99, rate(kapu_log_write_duration_seconds_bucket[5m])) > 0.01 and kapu_disk_is_slow == 1)
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "Writes of {{ $labels.instance }} take up to {{ $value | humanizeDuration }}."
-          description: "Each grant waits for such a write. Look for other programs on this disk, or use a faster one."
+          description: "Each grant waits for such a write, unless other nodes lead and are faster. Look for other programs on this disk, or use a faster one."
 
       - alert: KapuDiskAlmostFull
         expr: kapu_disk_free_bytes < 2 ^ 30

@@ -26,8 +26,6 @@ pub struct Balance {
     backoff: u32,
     /// The term in which an operator has chosen the leader; that leader stays.
     chosen_in: Option<Term>,
-    /// The nodes whose disks are much slower than the others.
-    slow: Vec<NodeId>,
 }
 
 impl Core {
@@ -60,7 +58,7 @@ impl Core {
         let is_voter = |node| staying.contains(&node) && self.raft.membership().standing(node) == Some(Standing::Voter);
         let followers = self.raft.follower_statuses().into_iter();
         let ready = followers.filter(|follower| may_begin && is_voter(follower.node) && self.is_close(follower));
-        let successor = ready.max_by_key(|follower| (!self.raft.is_impaired(follower.node), follower.matched));
+        let successor = ready.max_by_key(|follower| (self.raft.successor_rank(follower.node), follower.matched));
         successor.is_some_and(|successor| self.raft.transfer_leader_to(successor.node))
     }
 
@@ -111,18 +109,9 @@ impl Core {
         }
     }
 
-    /// Sets the nodes that should not lead: those that are impaired, and those with a much slower disk than the others.
-    pub fn set_unfit_leaders(&mut self, impaired: &[NodeId], slow: &[NodeId]) {
-        self.raft.set_impaired(impaired);
-        slow.clone_into(&mut self.balance.slow);
-    }
-
-    fn is_slow(&self, node: NodeId) -> bool {
-        self.balance.slow.contains(&node)
-    }
-
-    /// The voter that should lead in place of this replica according to the map, if it is live and not slow. A slow
-    /// leader also accepts the other voters. A leader that an operator has chosen stays until it loses the leadership.
+    /// The voter that should lead in place of this replica according to the map, if it is live and not slow. If this
+    /// leader is slow, any voter that is not slow may replace it. A leader that an operator has chosen stays until it
+    /// loses the leadership.
     pub(super) fn next_leader(&self) -> Option<FollowerStatus> {
         let placement = self.following.placement().filter(|_| self.raft.may_serve())?;
         let is_old = placement.revision < self.raft.membership().revision();
@@ -130,21 +119,21 @@ impl Core {
             return None;
         }
         match placement.voters[0] {
-            _ if self.is_slow(self.raft.id()) => self.faster_voter(&placement.voters),
-            first if first == self.raft.id() || self.is_slow(first) => None,
+            _ if self.raft.is_slow(self.raft.id()) => self.faster_voter(&placement.voters),
+            first if first == self.raft.id() || self.raft.is_slow(first) => None,
             first => self.raft.live_follower(first),
         }
     }
 
-    /// The first of `voters` with the highest priority that can replace a slow leader now.
+    /// The best of `voters` that is live and not slow.
     fn faster_voter(&self, voters: &[NodeId]) -> Option<FollowerStatus> {
         let members = self.raft.membership().members();
         let live = voters.iter().filter_map(|node| self.raft.live_follower(*node));
-        live.filter(|voter| members[&voter.node].is_voter && self.is_fit(voter) && !self.is_slow(voter.node))
-            .min_by_key(|voter| Reverse(members[&voter.node].priority))
+        live.filter(|voter| members[&voter.node].is_voter && !self.raft.is_slow(voter.node))
+            .min_by_key(|voter| Reverse((self.can_take_over(voter), members[&voter.node].priority)))
     }
 
-    fn is_fit(&self, follower: &FollowerStatus) -> bool {
+    fn can_take_over(&self, follower: &FollowerStatus) -> bool {
         self.is_close(follower) && !self.raft.is_impaired(follower.node)
     }
 
@@ -159,8 +148,8 @@ impl Core {
         };
         balance.ticks = 0;
         // If all disks are slow, an election would only add more writes.
-        let all_may_be_slow = self.raft.disk_is_slow() && !self.is_slow(self.raft.id());
-        let may_begin = self.is_fit(&next) && !self.raft.change_is_under_way() && !all_may_be_slow;
+        let all_may_be_slow = self.raft.writes_raise_timeout() && !self.raft.is_slow(self.raft.id());
+        let may_begin = self.can_take_over(&next) && !self.raft.change_is_under_way() && !all_may_be_slow;
         if may_begin && self.raft.transfer_leader_to(next.node) {
             let backoff = limits::BALANCE_TICKS.max(2 * self.balance.backoff);
             self.balance.backoff = backoff.min(limits::BALANCE_TICKS_MAX);

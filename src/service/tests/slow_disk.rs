@@ -97,12 +97,29 @@ async fn leaders_stay_if_each_commit_needs_a_slow_disk() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_operator_can_choose_a_leader_with_a_slow_disk() {
+async fn a_transfer_goes_to_a_slow_node_only_if_the_operator_names_it() {
     let three = Three::start().await;
     assert_eq!(three.run([1, 1, 50], 10).await[2], 0);
-    for node in &three.nodes {
-        let request = AdminRequest::TransferLeader(PartitionId(0), Some(NodeId(3)));
-        let _ = node.handle().administer(request).await;
+    for (to, led) in [(None, 0), (Some(NodeId(3)), 6)] {
+        for number in 0..PARTITIONS {
+            for node in &three.nodes {
+                let _ = node
+                    .handle()
+                    .administer(AdminRequest::TransferLeader(PartitionId(number), to))
+                    .await;
+            }
+        }
+        assert_eq!(three.run([1, 1, 50], 10).await[2], led);
     }
-    assert_eq!(three.run([1, 1, 50], 10).await[2], 1);
+}
+
+/// Symptom: all nodes counted as slow, so all leaders stayed on the only disk that still was.
+#[tokio::test(start_paused = true)]
+async fn leaders_avoid_the_slow_disk_if_the_nodes_take_turns() {
+    let three = Three::start().await;
+    for slow in [0, 2, 1] {
+        let mut sync_ms = [1; 3];
+        sync_ms[slow] = 150;
+        assert_eq!(three.run(sync_ms, 8).await[slow], 0, "{sync_ms:?}");
+    }
 }
