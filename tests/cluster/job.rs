@@ -220,6 +220,7 @@ async fn a_lost_lock_is_reported_even_if_the_watcher_stops_the_command_first() {
 /// Symptom: the command was stopped in the middle of its work, but `kapu` exited with 0.
 /// Cause: a renewal arrived in the last milliseconds of the lease, and the watcher learned of it too late.
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "it writes to a pipe")]
 async fn a_command_that_the_watcher_has_stopped_has_failed_although_the_lock_is_held() {
     let cluster = Cluster::start(1).await;
     let directory = tempfile::tempdir().expect("a temporary directory");
