@@ -78,7 +78,7 @@ pub struct Watches {
     /// The size that this partition may always use.
     bytes_min: usize,
     forgotten: Revision,
-    /// The first entry of each term, for those after `forgotten`.
+    /// The first known entry of each term, from the term of `forgotten` on.
     terms: VecDeque<Position>,
     /// The waiting callers, by their prefixes.
     watchers: BTreeMap<String, Vec<Reply>>,
@@ -167,10 +167,7 @@ impl Watches {
 
     /// Whether a revision belongs to the history of this replica.
     fn is_known(&self, revision: Revision) -> bool {
-        let last = match revision.number {
-            0 => revision.index.prev(),
-            _ => revision.index,
-        };
+        let last = entry_of(revision);
         let terms = self.terms.partition_point(|first| first.index <= last);
         let term = terms.checked_sub(1).map(|place| self.terms[place].term);
         revision >= self.forgotten && term == Some(revision.term)
@@ -211,9 +208,11 @@ impl Watches {
             self.share.set(self.share.own() - oldest.bytes());
             self.forgotten = oldest.revision;
         }
-        while self.terms.get(1).is_some_and(|next| next.index <= self.forgotten.index) {
+        let oldest = entry_of(self.forgotten);
+        while self.terms.get(1).is_some_and(|next| next.index <= oldest) {
             self.terms.pop_front();
         }
+        assert!(self.is_known(self.forgotten), "watchers can get all kept events");
     }
 
     /// Removes and returns the watchers of `key`, with their prefixes. Needs one search for each prefix, and not for
@@ -317,6 +316,14 @@ const fn after(entry: Position) -> Revision {
         index: entry.index.next(),
         number: 0,
         term: entry.term,
+    }
+}
+
+/// The entry whose term a revision has. A revision without a number comes from [`after`].
+fn entry_of(revision: Revision) -> Index {
+    match revision.number {
+        0 => revision.index.prev(),
+        _ => revision.index,
     }
 }
 

@@ -123,6 +123,18 @@ fn a_revision_of_another_history_is_compacted() {
     assert!(!ask(revision(7, 0)) && !ask(Revision { term, ..revision(6, 0) }));
 }
 
+/// Symptom: a watcher of a quiet partition got `Compacted` from a restarted node that had all its events.
+#[test]
+fn the_oldest_revision_stays_known_if_a_new_term_begins_right_after_it() {
+    let mut watches = Watches::new(at(4));
+    let [opening, grant] = [at(5), at(6)].map(|entry| Position { term: Term(3), ..entry });
+    watches.applied(opening);
+    watches.applied(grant);
+    watches.add(grant, None, touched(&["a"]));
+    let answer = answer(&ask(&mut watches, "a", Some(revision(5, 0)), 6));
+    assert_eq!(answer.map(|(keys, _)| keys), Some(keys(&["a"])));
+}
+
 #[test]
 fn events_are_kept_from_the_first_watcher_to_a_while_after_the_last() {
     let [now, soon, late] = [1, 2, 3].map(Duration::from_secs);
