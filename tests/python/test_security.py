@@ -361,3 +361,10 @@ def test_a_renewal_warns_of_each_host_that_it_drops(tmp_path):
     assert "WARNING" not in kapu("certs", "node", certs, "extra", "--hosts", "kept,gone,10.0.0.1,fd00::1")
     said = kapu("certs", "node", certs, "extra", "--hosts", "KEPT,10.0.0.9")
     assert said.count("WARNING") == 3 and all(f"host {host}," in said for host in ["gone", "10.0.0.1", "fd00::1"]), said
+
+
+def test_certificates_can_be_created_in_the_working_directory(tmp_path, monkeypatch):
+    """Symptom: exit code 2, although all files were created."""
+    monkeypatch.chdir(tmp_path)
+    kapu("certs", "init", f"../{tmp_path.name}", "--nodes", "a")
+    assert (tmp_path / "admin" / "tls.crt").exists()

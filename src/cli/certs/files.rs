@@ -58,8 +58,10 @@ pub fn create_whole(folder: &Path, fill: impl FnOnce(&Path) -> Result<(), Failur
         .and_then(|parent| TempDir::with_prefix_in(DRAFT_PREFIX, parent))
         .map_err(at(folder))?;
     fill(draft.path())?;
+    // The rename may replace the working directory. A relative path is useless after that.
+    let sibling = draft.path().canonicalize().map_err(at(folder))?;
     std::fs::rename(&draft, folder).map_err(at(folder))?;
-    Ok(sync_name(folder)?)
+    Ok(sync_name(&sibling)?)
 }
 
 /// Makes a rename to `path` durable.
