@@ -251,7 +251,7 @@ fn warn(guards: &LockGuards, warned: &mut bool) {
                 "the lease of {name} cannot be renewed; unless the cluster answers before, the command will be stopped in {left:.1} s"
             ));
         }
-        (None, true) if guards.is_held() => note("the lease is renewed again; the command goes on"),
+        (None, true) if guards.is_held() => note("the lease is renewed again"),
         _ => {}
     }
     *warned = late.is_some();
