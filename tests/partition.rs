@@ -9,6 +9,8 @@ mod flush;
 mod stop;
 #[path = "partition/vacate.rs"]
 mod vacate;
+#[path = "partition/watch.rs"]
+mod watch;
 
 use std::time::Duration;
 

@@ -89,6 +89,8 @@ pub struct Watches {
     first_deadline: Duration,
     /// Whether the last entry may have been marked. After a start or a snapshot, this is not known.
     last_was_marked: bool,
+    /// Whether this leader has proposed a batch in its term, and the latest one was marked.
+    has_proposed_mark: bool,
     /// Until then, a leader marks its entries.
     marks_until: Duration,
 }
@@ -108,6 +110,7 @@ impl Watches {
             waiting_max: limits::WATCHERS_MAX_DEFAULT,
             first_deadline: Duration::MAX,
             last_was_marked: applied.index > Index::default(),
+            has_proposed_mark: false,
             marks_until: Duration::ZERO,
         }
     }
@@ -124,17 +127,26 @@ impl Watches {
         self.waiting > 0 || now < self.marks_until
     }
 
-    /// Records a request of a watcher: the leader marks its entries until `until`. Returns true if it did not mark them
-    /// before; then it must propose a marked entry now.
-    pub fn mark_until(&mut self, now: Duration, until: Duration) -> bool {
-        let begins = !self.marks_entries(now);
+    /// Records a request of a watcher: the leader marks its entries until `until`.
+    pub const fn mark_until(&mut self, until: Duration) {
         self.marks_until = until;
-        begins
+    }
+
+    /// Records that the leader has added a batch to its log.
+    pub const fn proposed(&mut self, is_marked: bool) {
+        self.has_proposed_mark = is_marked;
+    }
+
+    /// Whether the leader is sure that the last batch in its log is marked.
+    #[must_use]
+    pub const fn has_proposed_mark(&self) -> bool {
+        self.has_proposed_mark
     }
 
     /// Called when this replica begins to serve as leader. If the last leader marked its entries, this one marks them
     /// until `until`.
     pub const fn lead(&mut self, until: Duration) {
+        self.has_proposed_mark = false;
         self.marks_until = if self.last_was_marked { until } else { Duration::ZERO };
     }
 

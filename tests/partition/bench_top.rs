@@ -29,7 +29,7 @@ const KEEPING: Keeping = Keeping {
     log_entries_max: 2_000,
     log_bytes_max: 64 << 20,
     snapshot_bytes_max: 1,
-    events_for: Duration::ZERO,
+    events_for: Duration::from_mins(10),
 };
 
 pub fn node(id: u64) -> NodeId {

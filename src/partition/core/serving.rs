@@ -10,6 +10,7 @@ use crate::partition::event::Reply;
 use crate::partition::log_clock::{LogClock, Now, stamp_due};
 use crate::partition::pending::Question;
 use crate::raft::ProposeError;
+use crate::types::Index;
 use crate::wire::batch;
 
 /// A leader proposes no more entries while this number of its writes is in progress.
@@ -104,15 +105,7 @@ impl Core {
             growth,
             ..
         } = batch;
-        let Some(clock) = &mut self.clock else {
-            self.pending.refuse_last(callers.len());
-            let refusal = PartitionError::from(self.not_leader());
-            return callers.into_iter().for_each(|reply| reply.send(Err(refusal.clone())));
-        };
-        let stamped = clock.stamp(now.monotonic);
-        let hlc = clock.stamp_hybrid(now.hybrid);
-        let payload = batch::encode_batch(stamped, hlc, self.watches.marks_entries(now.monotonic), commands);
-        match self.raft.propose(vec![payload]) {
+        match self.append(now, commands) {
             Ok(index) => self.pending.add_entry(index, now.monotonic, callers, growth),
             Err(error) => {
                 self.pending.refuse_last(callers.len());
@@ -120,6 +113,18 @@ impl Core {
                 callers.into_iter().for_each(|reply| reply.send(Err(refusal.clone())));
             }
         }
+    }
+
+    /// Stamps the commands, and adds them to the log as one entry.
+    fn append(&mut self, now: Now, commands: Vec<Bytes>) -> Result<Index, ProposeError> {
+        let clock = self.clock.as_mut().ok_or(ProposeError::NotLeader)?;
+        let stamped = clock.stamp(now.monotonic);
+        let hlc = clock.stamp_hybrid(now.hybrid);
+        let is_marked = self.watches.marks_entries(now.monotonic);
+        let payload = batch::encode_batch(stamped, hlc, is_marked, commands);
+        let index = self.raft.propose(vec![payload])?;
+        self.watches.proposed(is_marked);
+        Ok(index)
     }
 
     fn refusal(&self, error: ProposeError) -> PartitionError {
@@ -184,31 +189,42 @@ impl Core {
     pub(super) fn begin_reads(&mut self, now: Now) {
         let questions = std::mem::take(&mut self.questions).into_iter();
         let questions: Vec<_> = questions
-            .filter_map(|(query, reply)| match reply.deadline() <= now.monotonic {
-                true => {
-                    reply.send(Err(PartitionError::Expired));
+            .filter_map(|(question, reply)| match self.admit_question(&question, &reply, now) {
+                Ok(()) => Some((question, reply)),
+                Err(refusal) => {
+                    reply.send(Err(refusal));
                     None
                 }
-                false => Some((query, reply)),
             })
             .collect();
         if questions.is_empty() {
             return;
-        }
-        let has_watcher = questions
-            .iter()
-            .any(|(question, _)| matches!(question, Question::Watch(_)));
-        let until = now.monotonic + self.keeping.events_for;
-        // The first watcher needs a marked entry at once: it tells the next leader to mark its entries, too. Otherwise
-        // the watcher would get `Compacted` after a change of leader.
-        if self.clock.is_some() && has_watcher && self.watches.mark_until(now.monotonic, until) {
-            self.propose(now, Batch::default());
         }
         let context = self.pending.add_read(questions, self.raft.log().last().index);
         if !self.raft.may_serve() || self.raft.read_index(context).is_err() {
             let refusal = self.not_leader();
             self.pending.fail_read(context, &refusal.into());
         }
+    }
+
+    fn admit_question(&mut self, question: &Question, reply: &Reply, now: Now) -> Result<(), PartitionError> {
+        match question {
+            _ if reply.deadline() <= now.monotonic => Err(PartitionError::Expired),
+            Question::Watch(_) => self.keep_events(now).map_err(|error| self.refusal(error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes sure that the last batch in the log is marked: it tells the next leader to mark its entries, too.
+    /// Otherwise a watcher would get `Compacted` after a change of leader.
+    fn keep_events(&mut self, now: Now) -> Result<(), ProposeError> {
+        self.watches.mark_until(now.monotonic + self.keeping.events_for);
+        if !self.watches.has_proposed_mark() {
+            let index = self.append(now, Vec::new())?;
+            self.pending
+                .add_entry(index, now.monotonic, Vec::new(), Growth::default());
+        }
+        Ok(())
     }
 
     /// Answers the questions that a majority has confirmed.

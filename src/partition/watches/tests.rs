@@ -140,7 +140,7 @@ fn events_are_kept_from_the_first_watcher_to_a_while_after_the_last() {
     let [now, soon, late] = [1, 2, 3].map(Duration::from_secs);
     let mut watches = Watches::new(Position::default());
     assert!(!watches.marks_entries(now));
-    assert!(watches.mark_until(now, soon) && !watches.mark_until(now, late));
+    watches.mark_until(late);
     assert!(watches.marks_entries(soon) && !watches.marks_entries(late));
     watches.lead(late);
     assert!(!watches.marks_entries(now), "no batch was marked");
