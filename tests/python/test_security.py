@@ -363,8 +363,9 @@ def test_a_renewal_warns_of_each_host_that_it_drops(tmp_path):
     assert said.count("WARNING") == 3 and all(f"host {host}," in said for host in ["gone", "10.0.0.1", "fd00::1"]), said
 
 
-def test_certificates_can_be_created_in_the_working_directory(tmp_path, monkeypatch):
-    """Symptom: exit code 2, although all files were created."""
+def test_new_certificates_do_not_replace_the_working_directory(tmp_path, monkeypatch):
+    """Symptom: "Device or resource busy", or a shell in a deleted directory."""
     monkeypatch.chdir(tmp_path)
-    kapu("certs", "init", f"../{tmp_path.name}", "--nodes", "a")
-    assert (tmp_path / "admin" / "tls.crt").exists()
+    for folder in ".", f"../{tmp_path.name}", tmp_path:
+        assert "Name a new folder" in kapu("certs", "init", folder, "--nodes", "a", code=2)
+    assert not list(tmp_path.iterdir())

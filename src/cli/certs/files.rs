@@ -54,14 +54,22 @@ pub fn create_whole(folder: &Path, fill: impl FnOnce(&Path) -> Result<(), Failur
         )
         .into());
     }
+    // The rename would leave the shell in a deleted directory.
+    if let (Ok(target), Ok(current)) = (folder.canonicalize(), std::env::current_dir())
+        && target == current
+    {
+        return Err(FileError::new(
+            folder,
+            "it is the working directory. Name a new folder, such as `certs`",
+        )
+        .into());
+    }
     let draft = parent_of(folder)
         .and_then(|parent| TempDir::with_prefix_in(DRAFT_PREFIX, parent))
         .map_err(at(folder))?;
     fill(draft.path())?;
-    // The rename may replace the working directory. A relative path is useless after that.
-    let sibling = draft.path().canonicalize().map_err(at(folder))?;
     std::fs::rename(&draft, folder).map_err(at(folder))?;
-    Ok(sync_name(&sibling)?)
+    Ok(sync_name(folder)?)
 }
 
 /// Makes a rename to `path` durable.
