@@ -87,10 +87,10 @@ pub struct Watches {
     waiting_max: usize,
     /// No deadline of a watcher is earlier.
     first_deadline: Duration,
-    /// Whether the last entry may have been marked. After a start or a snapshot, this is not known.
+    /// Whether the last applied entry may have been marked. After a start or a snapshot, this is not known.
     last_was_marked: bool,
     /// Whether this leader has proposed a batch in its term, and the latest one was marked.
-    has_proposed_mark: bool,
+    last_proposed_is_marked: bool,
     /// Until then, a leader marks its entries.
     marks_until: Duration,
 }
@@ -110,7 +110,7 @@ impl Watches {
             waiting_max: limits::WATCHERS_MAX_DEFAULT,
             first_deadline: Duration::MAX,
             last_was_marked: applied.index > Index::default(),
-            has_proposed_mark: false,
+            last_proposed_is_marked: false,
             marks_until: Duration::ZERO,
         }
     }
@@ -134,19 +134,19 @@ impl Watches {
 
     /// Records that the leader has added a batch to its log.
     pub const fn proposed(&mut self, is_marked: bool) {
-        self.has_proposed_mark = is_marked;
+        self.last_proposed_is_marked = is_marked;
     }
 
-    /// Whether the leader is sure that the last batch in its log is marked.
+    /// Whether this leader's latest batch in its term is marked. It has no meaning at a follower.
     #[must_use]
-    pub const fn has_proposed_mark(&self) -> bool {
-        self.has_proposed_mark
+    pub const fn last_proposed_is_marked(&self) -> bool {
+        self.last_proposed_is_marked
     }
 
     /// Called when this replica begins to serve as leader. If the last leader marked its entries, this one marks them
     /// until `until`.
     pub const fn lead(&mut self, until: Duration) {
-        self.has_proposed_mark = false;
+        self.last_proposed_is_marked = false;
         self.marks_until = if self.last_was_marked { until } else { Duration::ZERO };
     }
 
@@ -224,7 +224,10 @@ impl Watches {
         while self.terms.get(1).is_some_and(|next| next.index <= oldest) {
             self.terms.pop_front();
         }
-        assert!(self.is_known(self.forgotten), "watchers can get all kept events");
+        assert!(
+            self.is_known(self.forgotten),
+            "the term of the oldest revision must be known"
+        );
     }
 
     /// Removes and returns the watchers of `key`, with their prefixes. Needs one search for each prefix, and not for
@@ -331,7 +334,7 @@ const fn after(entry: Position) -> Revision {
     }
 }
 
-/// The entry whose term a revision has. A revision without a number comes from [`after`].
+/// The entry that `revision.term` belongs to. Number 0 means "before this index", so that is the previous entry.
 fn entry_of(revision: Revision) -> Index {
     match revision.number {
         0 => revision.index.prev(),

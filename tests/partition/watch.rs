@@ -61,9 +61,23 @@ fn the_first_watch_begins_only_after_a_hand_over_has_ended() {
     replicas.elect(0);
     replicas.node(0).transfer_leader(node(3));
     assert_eq!(watch(&mut replicas, None), Err(crate::not_leader(None)));
+    // Node 3 has index 2 and is disconnected, so the hand-over times out.
     for _ in 0..20 {
         replicas.node(0).tick();
         replicas.settle_without(2);
     }
+    assert_a_new_watch_continues_at(&mut replicas, 1);
+}
+
+#[test]
+fn a_marked_entry_of_an_earlier_leadership_is_not_enough() {
+    let mut replicas = replicas();
+    replicas.elect(0);
+    assert_a_new_watch_continues_at(&mut replicas, 1);
+    // Nobody has watched for a long time, so this entry is not marked.
+    replicas.node(1).now += Duration::from_hours(1);
+    replicas.node(1).propose("b");
+    replicas.settle();
+    transfer(&mut replicas, 0);
     assert_a_new_watch_continues_at(&mut replicas, 1);
 }

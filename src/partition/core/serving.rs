@@ -207,19 +207,20 @@ impl Core {
         }
     }
 
+    /// Refuses an expired question. For a watch, this may add an entry to the log, and the read must wait for it.
     fn admit_question(&mut self, question: &Question, reply: &Reply, now: Now) -> Result<(), PartitionError> {
         match question {
             _ if reply.deadline() <= now.monotonic => Err(PartitionError::Expired),
-            Question::Watch(_) => self.keep_events(now).map_err(|error| self.refusal(error)),
+            Question::Watch(_) => self.ensure_marked_entry(now).map_err(|error| self.refusal(error)),
             _ => Ok(()),
         }
     }
 
     /// Makes sure that the last batch in the log is marked: it tells the next leader to mark its entries, too.
     /// Otherwise a watcher would get `Compacted` after a change of leader.
-    fn keep_events(&mut self, now: Now) -> Result<(), ProposeError> {
+    fn ensure_marked_entry(&mut self, now: Now) -> Result<(), ProposeError> {
         self.watches.mark_until(now.monotonic + self.keeping.events_for);
-        if !self.watches.has_proposed_mark() {
+        if !self.watches.last_proposed_is_marked() {
             let index = self.append(now, Vec::new())?;
             self.pending
                 .add_entry(index, now.monotonic, Vec::new(), Growth::default());
