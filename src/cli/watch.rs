@@ -126,7 +126,7 @@ fn explain(error: ClientError) -> Failure {
         ClientError::Compacted => Failure::new(
             Exit::No,
             format_args!(
-                "{error}. A position from --exact needs --exact again. Otherwise see the current state with `kapu list`, and watch without --after"
+                "{error}. A position from --exact needs --exact again. Otherwise watch without --after, and then see the current state with `kapu list`"
             ),
         ),
         error => error.into(),
