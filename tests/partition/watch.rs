@@ -4,6 +4,7 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use kapu::error::PartitionError;
+use kapu::limits::{COMMAND_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
 use kapu::partition::{Event, Reply, WatchRequest, Watched};
 use kapu::types::Revision;
 
@@ -79,5 +80,17 @@ fn a_marked_entry_of_an_earlier_leadership_is_not_enough() {
     replicas.node(1).propose("b");
     replicas.settle();
     transfer(&mut replicas, 0);
+    assert_a_new_watch_continues_at(&mut replicas, 1);
+}
+
+#[test]
+fn the_first_watch_begins_only_if_the_log_has_room_for_a_marked_entry() {
+    let mut replicas = replicas();
+    replicas.elect(0);
+    for _ in 0..UNCOMMITTED_BYTES_MAX / COMMAND_BYTES_MAX {
+        replicas.node(0).propose(&"a".repeat(COMMAND_BYTES_MAX));
+    }
+    let refusal = watch(&mut replicas, None).unwrap_err();
+    assert!(matches!(refusal, PartitionError::Overloaded(_)), "{refusal}");
     assert_a_new_watch_continues_at(&mut replicas, 1);
 }
