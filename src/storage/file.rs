@@ -9,7 +9,7 @@
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
@@ -69,11 +69,15 @@ fn open_file(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Makes the names of new files durable, and the name of the directory in its parent. Skips a directory that this user
-/// may not read, because it cannot be opened for a sync.
+/// Makes the names of new files durable. The parents of `directory` may be new too, so this syncs all of them that are
+/// in the same file system. Skips a directory that this user may not read, because it cannot be opened for a sync.
 #[expect(clippy::disallowed_methods, reason = "only the production disk opens files")]
 pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
-    for path in directory.canonicalize()?.ancestors().take(2) {
+    let device = directory.metadata()?.dev();
+    for path in directory.canonicalize()?.ancestors() {
+        if path.metadata()?.dev() != device {
+            break;
+        }
         match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
             opened => opened?.sync_all()?,
