@@ -23,7 +23,7 @@ use crate::cli::seams::random_bytes;
 use crate::clock::{Clock as _, SystemClock, millis};
 use crate::security::{FileError, Identity, Tls, read_file};
 
-const KEY: &str = "ca.key";
+pub const KEY: &str = "ca.key";
 /// The list of all certificates, from which the list of the revoked ones is made.
 const RECORDS: &str = "ca.json";
 const CA_VALID: Duration = Duration::from_hours(20 * 365 * 24);

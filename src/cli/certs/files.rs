@@ -3,7 +3,7 @@
 
 use std::fs::Permissions;
 use std::io::{self, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use tempfile::{NamedTempFile, TempDir};
@@ -45,31 +45,36 @@ pub fn create_secret(path: &Path, text: &str) -> Result<(), FileError> {
     sync_name(path)
 }
 
-/// Creates a folder with what `fill` writes. An empty folder is replaced.
+/// Creates a folder with what `fill` writes. An empty folder is replaced, also behind a symbolic link.
 pub fn create_whole(folder: &Path, fill: impl FnOnce(&Path) -> Result<(), Failure>) -> Result<(), Failure> {
-    if folder.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+    let target = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
+    if let Some(reason) = why_not_replaceable(&target) {
+        let inside = folder.join("certs");
         return Err(FileError::new(
             folder,
-            "it is not empty. To add or renew a certificate, use `kapu certs node` or `kapu certs client`",
+            format!("{reason}. Name a new folder, such as {}", inside.display()),
         )
         .into());
     }
-    // The rename would leave the shell in a deleted directory.
-    if let (Ok(target), Ok(current)) = (folder.canonicalize(), std::env::current_dir())
-        && target == current
-    {
-        return Err(FileError::new(
-            folder,
-            "it is the working directory. Name a new folder, such as `certs`",
-        )
-        .into());
-    }
-    let draft = parent_of(folder)
+    let draft = parent_of(&target)
         .and_then(|parent| TempDir::with_prefix_in(DRAFT_PREFIX, parent))
         .map_err(at(folder))?;
     fill(draft.path())?;
-    std::fs::rename(&draft, folder).map_err(at(folder))?;
-    Ok(sync_name(folder)?)
+    std::fs::rename(&draft, &target).map_err(at(folder))?;
+    Ok(sync_name(&target)?)
+}
+
+/// Why a rename cannot replace the folder at this canonical path. `None` if it can, or if there is no folder.
+fn why_not_replaceable(folder: &Path) -> Option<&'static str> {
+    let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
+    if folder.read_dir().ok()?.next().is_some() {
+        Some("it is not empty")
+    } else if std::env::current_dir().is_ok_and(|current| current == folder) {
+        // The rename would leave the shell in a deleted directory.
+        Some("it is the working directory")
+    } else {
+        (device(folder) != device(folder.parent()?)).then_some("it is a mount point")
+    }
 }
 
 /// Makes a rename to `path` durable.

@@ -11,7 +11,7 @@ use clap::Subcommand;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{note, print};
 use crate::cli::seams::random_bytes;
-use crate::security::{ADMIN, TOKEN_PREFIX, Token, hash_token};
+use crate::security::{ADMIN, FileError, TOKEN_PREFIX, Token, hash_token};
 use authority::Authority;
 
 /// The name of the access file that `init` writes.
@@ -93,7 +93,8 @@ pub fn run(command: CertsCommand, node_name: &str) -> Result<Exit, Failure> {
     let advice = match command {
         CertsCommand::Init { folder, nodes, valid } => {
             init(&folder, &nodes, node_name, valid)?;
-            let folder = folder.display();
+            // Without a slash at the end.
+            let folder = folder.components().as_path().display();
             format!(
                 "Copy {folder}/node-N and {folder}/{ACCESS_FILE} to node N, for `kapu serve --tls-dir .. --access ..`.\n\
                  Use the cluster with KAPU_TLS_DIR={folder}/{ADMIN}.\n\
@@ -129,6 +130,10 @@ pub fn run(command: CertsCommand, node_name: &str) -> Result<Exit, Failure> {
 /// # Errors
 /// As [`run`].
 pub fn init(folder: &Path, hosts: &[String], node_name: &str, valid: Duration) -> Result<(), Failure> {
+    if folder.join(authority::KEY).exists() {
+        let reason = "it has a CA already. To add or renew a certificate, use `kapu certs node` or `kapu certs client`";
+        return Err(FileError::new(folder, reason).into());
+    }
     files::create_whole(folder, |folder| {
         let authority = Authority::create(folder)?;
         for (number, host) in (1..).zip(hosts) {
