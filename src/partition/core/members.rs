@@ -1,6 +1,5 @@
 //! The members of a partition, and transfers of its leadership.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 
 use super::Core;
@@ -125,12 +124,18 @@ impl Core {
         }
     }
 
-    /// The best of `voters` that is live and not slow.
+    /// The best of `voters` that is live and not slow. Among equals, the number of the partition decides, so that they
+    /// share the leaderships of this node.
     fn faster_voter(&self, voters: &[NodeId]) -> Option<FollowerStatus> {
         let members = self.raft.membership().members();
         let live = voters.iter().filter_map(|node| self.raft.live_follower(*node));
-        live.filter(|voter| members[&voter.node].is_voter && !self.raft.is_slow(voter.node))
-            .min_by_key(|voter| Reverse((self.can_take_over(voter), members[&voter.node].priority)))
+        let mut best: Vec<_> = live
+            .filter(|voter| members[&voter.node].is_voter && !self.raft.is_slow(voter.node))
+            .collect();
+        let rank = |voter: &FollowerStatus| (self.can_take_over(voter), members[&voter.node].priority);
+        let highest = best.iter().map(rank).max()?;
+        best.retain(|voter| rank(voter) == highest);
+        Some(best.swap_remove(self.partition.0 as usize % best.len()))
     }
 
     fn can_take_over(&self, follower: &FollowerStatus) -> bool {
