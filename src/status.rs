@@ -7,6 +7,9 @@ use crate::hlc::Hlc;
 use crate::raft::{FollowerStatus, Membership, Role};
 use crate::types::{ClusterId, FeatureLevel, Index, NodeId, PartitionId, Term};
 
+/// What users read about a node with [`NodeStatus::disk_is_slow`].
+pub const SLOW_DISK: &str = "it avoids leading, because its disk is slow; see \"A disk is slow\" in OPERATIONS.md";
+
 /// The part of the status that `kapu serve` adds to that of the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Findings {
@@ -92,6 +95,8 @@ pub struct NodeStatus {
     pub version: String,
     /// How it stores its logs.
     pub log_engine: String,
+    /// Whether it avoids leading, because its disk is much slower than those of most nodes.
+    pub disk_is_slow: bool,
     /// Its client address.
     pub client_address: String,
     /// The members of all partitions.

@@ -17,7 +17,7 @@ use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
 use crate::config::LogEngine;
 use crate::limits;
-use crate::status::PartitionStatus;
+use crate::status::{PartitionStatus, SLOW_DISK};
 use crate::types::NodeId;
 
 /// How long `--check` waits for followers that lack committed entries. It covers two slow syncs of 1 s.
@@ -152,6 +152,9 @@ struct NodeRow {
     /// Why the node does not take part in its cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     waits_for: Option<String>,
+    /// This does not fail `--check`: the node still votes, and an upgrade must not wait for a new disk.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    disk_is_slow: bool,
     /// The memory of held locks on this node, and its limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     state_bytes: Option<u64>,
@@ -220,6 +223,7 @@ impl Page {
             let state = match (&row.error, &row.waits_for) {
                 (Some(error), _) => format!("not reachable: {error}"),
                 (None, Some(reason)) => format!("up, but {reason}"),
+                (None, None) if row.disk_is_slow => format!("up, but {SLOW_DISK}"),
                 (None, None) => "up".to_owned(),
             };
             let mut version = row.version.as_deref().unwrap_or("-").to_owned();
@@ -309,6 +313,7 @@ impl NodeRow {
                 .any(|info| Some(info.node) == view.node && info.is_drained()),
             error: view.state.as_ref().err().cloned(),
             waits_for: status.trouble().map(str::to_owned),
+            disk_is_slow: status.disk_is_slow,
             state_bytes: view.state.as_ref().ok().map(|status| {
                 let bytes = status.partitions.iter().map(|partition| partition.state_bytes);
                 bytes.sum()
@@ -450,6 +455,18 @@ If you have set the clock of node 3 back, restart that node. Leases do not depen
             text.contains("\n3 (drained)  h3:1") && text.contains("\n2            h2:1"),
             "{text}"
         );
+    }
+
+    /// Symptom: a node led nothing, and only its log said why.
+    #[test]
+    fn a_slow_disk_is_shown_but_is_no_warning() {
+        let mut one = status(1, &[(Role::Follower, 2)]);
+        one.disk_is_slow = true;
+        let view = ClusterView::of(vec![("h1:1".into(), Ok(one))]);
+        let page = Page::of(&view);
+        assert!(page.text().contains("up, but it avoids leading"));
+        assert!(node_warnings(&view).is_empty() && page.nodes[0].waits_for.is_none());
+        assert_eq!(serde_json::to_value(page).unwrap()["nodes"][0]["disk_is_slow"], true);
     }
 
     /// Symptom: a script asked a node in its first moment, and took sixteen zeros for the id of the cluster.

@@ -27,12 +27,6 @@ impl NodeHandle {
         self.0.directory.own_disk_hangs() || self.0.state_writes.hangs()
     }
 
-    /// Whether the disk is so much slower than those of most nodes that this node should not lead.
-    #[must_use]
-    pub fn disk_is_slow(&self) -> bool {
-        self.0.directory.slow_disks().own().is_slow
-    }
-
     /// The recent requests per second in each partition, as the leaders report them.
     #[must_use]
     pub fn loads(&self) -> Vec<u64> {

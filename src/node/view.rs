@@ -305,6 +305,7 @@ impl NodeHandle {
             level: map.level,
             node_id: config.node_id,
             log_engine: self.0.log_engine.to_owned(),
+            disk_is_slow: self.0.directory.slow_disks().own().is_slow,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             client_address: config.client_address.clone(),
             nodes: self.nodes(&map),

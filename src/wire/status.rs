@@ -50,6 +50,7 @@ pub fn encode_status(status: NodeStatus) -> pb::StatusReply {
         node_id: status.node_id.0,
         version: status.version,
         log_engine: status.log_engine,
+        disk_is_slow: status.disk_is_slow,
         address: status.client_address,
         nodes: status
             .nodes
@@ -146,6 +147,7 @@ pub fn decode_status(reply: pb::StatusReply) -> Result<NodeStatus, DecodeError> 
         state_bytes_max: reply.state_bytes_max,
         version: reply.version,
         log_engine: reply.log_engine,
+        disk_is_slow: reply.disk_is_slow,
         waits_for: reply.waits_for,
         findings: Findings {
             security_hash: reply.security_hash,

@@ -2119,6 +2119,9 @@ pub struct StatusReply {
     /// How the node stores its logs: a value of --log-engine, or the name of a custom storage.
     #[prost(string, tag = "27")]
     pub log_engine: ::prost::alloc::string::String,
+    /// Whether the node avoids leading, because its disk is much slower than those of most nodes.
+    #[prost(bool, tag = "28")]
+    pub disk_is_slow: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Warning {

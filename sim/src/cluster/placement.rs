@@ -161,7 +161,7 @@ impl Cluster {
         let waits_for_lost = placement.incoming.iter().any(|node| self.is_lost(node.0));
         // Without writes, a node cannot notice that its disk is fast again.
         let first = placement.voters[0].0;
-        let is_slow = self.handle(first).is_some_and(|node| node.disk_is_slow());
+        let is_slow = self.handle(first).is_some_and(|node| node.brief_status().disk_is_slow);
         let rules = [
             (
                 voters.len() == wanted.min(healthy.len()),

@@ -115,7 +115,7 @@ impl Exporter {
         out.register(
             "kapu_disk_is_slow",
             "1 if the node avoids leading, because its disk is much slower than the others",
-            gauge(self.node.disk_is_slow()),
+            gauge(status.disk_is_slow),
         );
         let warnings = Family::<_, Gauge>::default();
         for topic in Topic::ALL.map(Topic::name) {

@@ -82,7 +82,7 @@ async fn a_node_leads_nothing_while_its_disk_is_much_slower_than_the_others() {
     for sync_ms in [50, 300, 1000] {
         assert_eq!(three.run([1, 1, sync_ms], 15).await, [3, 3, 0], "{sync_ms} ms");
         let third = three.nodes[2].handle();
-        assert!(third.disk_is_slow() && third.is_live(third.id()));
+        assert!(third.brief_status().disk_is_slow && third.is_live(third.id()));
         assert_eq!(three.run([1, 1, 1], 20).await[2], 0);
         assert_eq!(three.run([1, 1, 1], 20).await, [2, 2, 2]);
     }

@@ -79,6 +79,7 @@ fn status(partitions: u32) -> NodeStatus {
                 .to_vec(),
         },
         log_engine: "sqlite".to_owned(),
+        disk_is_slow: true,
         waits_for: String::new(),
         map_revision: u64::MAX,
         replication: u32::MAX,

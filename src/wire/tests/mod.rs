@@ -99,12 +99,14 @@ proptest! {
         partitions in prop::collection::vec(partition_status(), 0..9),
         clocks_ahead in prop::collection::vec((any::<u64>().prop_map(NodeId), any::<u64>()), 0..=limits::STATUS_NODES_MAX),
         state_bytes_max: u64,
+        disk_is_slow: bool,
     ) {
         let (map, system) = map;
         let status = NodeStatus {
             version: "0.1.0".to_owned(),
             replication: 3,
             log_engine: "ring".to_owned(),
+            disk_is_slow,
             cluster: texts.0, cluster_id: map.cluster, predecessors: map.predecessors, findings: Default::default(), waits_for: String::new(), map_revision: map.revision, level: map.level,
             node_id: NodeId(node_id), client_address: texts.1, nodes, partitions, system, clocks_ahead, state_bytes_max,
         };
