@@ -367,13 +367,14 @@ impl NodeRow {
     }
 
     fn state(&self) -> String {
+        let entries = |count| format!("{count} {}", if count == 1 { "entry" } else { "entries" });
         match (self.lacks, &self.waits_for) {
-            (Some(lacks @ 1..), Some(reason)) => format!("{lacks} entries behind, and {reason}"),
+            (Some(lacks @ 1..), Some(reason)) => format!("{} behind, and {reason}", entries(lacks)),
             (_, Some(reason)) => format!("up, but {reason}"),
             _ if !self.live => "no reply".to_owned(),
-            (Some(lacks @ 1..), _) if self.up_to_date => format!("up to date, except for {lacks} entries"),
+            (Some(lacks @ 1..), _) if self.up_to_date => format!("up to date, except for {}", entries(lacks)),
             _ if self.up_to_date => "up to date".to_owned(),
-            (Some(lacks), _) => format!("{lacks} entries behind"),
+            (Some(lacks), _) => format!("{} behind", entries(lacks)),
             (None, _) => "up, but follows no leader".to_owned(),
         }
     }

@@ -80,8 +80,8 @@ pub enum ClientError {
     /// The cluster does not keep the events at the position of a watch any more, or never had them. The state of the
     /// locks can be read with a list.
     #[error(
-        "some events are missing: the nodes keep only the latest ones, and none from ten minutes after the last watcher on; or a node was restarted a short \
-         time ago, or the position comes from another cluster, from before a restore, or from a watch of other locks"
+        "some events are missing. Nodes keep only the latest events, and drop them at a restart or ten minutes after the \
+         last watcher. A position is also invalid in another cluster, after a restore, or for other locks"
     )]
     Compacted,
     /// Definite: the list cannot continue, because a restore has moved the locks to other partitions.
