@@ -50,6 +50,8 @@ use crate::world::{true_ns, true_sleep};
 const LOG_BLOBS_MAX: usize = 100;
 /// The maximum number of waiters for one lock. Busy runs reach it.
 const LOCK_WAITERS_MAX: NonZeroUsize = NonZeroUsize::new(8).expect("it is not zero");
+/// How long the nodes keep events after the last request of a watcher.
+pub const EVENTS_KEPT_FOR: Duration = Duration::from_secs(1);
 /// So small that every run compacts many times, and that a node that was off for long needs a snapshot of many
 /// messages.
 const KEEPING: Keeping = Keeping {
@@ -59,7 +61,7 @@ const KEEPING: Keeping = Keeping {
     log_entries_max: 300,
     log_bytes_max: 64 * 1024,
     snapshot_bytes_max: 300,
-    events_for: Duration::from_secs(1),
+    events_for: EVENTS_KEPT_FOR,
 };
 /// The same, for runs with very short logs.
 const KEEPING_SHORT: Keeping = Keeping {

@@ -136,6 +136,7 @@ async fn recover(cluster: &Cluster, options: &Options, workload: &Workload) -> (
             .map(|node| node_address(node, CLIENT_PORT).to_string())
             .collect();
         unanswered.extend(workload.check_forwarding(&endpoints, cluster.transfer(0)).await);
+        check_watch(cluster, workload).await;
         unanswered.extend(workload.check_after(change_leaders(cluster, options)).await);
         wait_until(timeout, || all_back() && cluster.all_applied()).await;
     }
@@ -143,6 +144,16 @@ async fn recover(cluster: &Cluster, options: &Options, workload: &Workload) -> (
     cluster.expect_upgrade(timeout).await;
     cluster.expect_rest(timeout, final_check_ns.is_none()).await;
     (unanswered, final_check_ns)
+}
+
+/// A watch must continue at the next leader, unless that replica may have just received a snapshot.
+async fn check_watch(cluster: &Cluster, workload: &Workload) {
+    let snapshots = cluster.recorder().seen().snapshots;
+    if let Err(error) = workload.check_watch(cluster.transfer(0)).await
+        && cluster.recorder().seen().snapshots == snapshots
+    {
+        cluster.report_failure(0, format!("a watch in a healthy cluster: {error}"));
+    }
 }
 
 /// Changes the leader of every partition several times, and then crashes and restarts all nodes. There are no other

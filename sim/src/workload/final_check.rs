@@ -27,7 +27,7 @@ const WAIT: Duration = Duration::from_millis(1_500);
 const LONG_TTL_MS: u64 = 4_000;
 /// Timeout of a request. The cluster is healthy, but a client may first try several machines without a node, for two
 /// seconds each.
-const TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Workload {
     /// Takes short leases, and queries them before and after their end. Returns the errors.

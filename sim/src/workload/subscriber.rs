@@ -3,20 +3,24 @@
 //! The fencing tokens of a partition have no gaps. So a lost, repeated or late event is seen at once, without other
 //! evidence. From time to time, the subscriber stops and continues at its last position, as a program does that
 //! restarts. Sometimes it continues at an older one, so that a leader must also serve events from before its election.
+//!
+//! Under faults, a gap is always allowed. So [`Workload::check_watch`] looks for needless gaps after the faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kapu::client::WatchTarget;
 use kapu::limits::TOKENS_SKIPPED;
 use kapu::lock::{Event, EventKind};
-use kapu::types::PartitionId;
+use kapu::types::{PartitionId, Resource};
 use kapu::{ClientError, Watch};
 use rand::RngExt;
 use tokio::sync::watch;
 
-use super::Common;
 use super::client::Actor;
+use super::{Common, Workload, acts, final_check};
+use crate::cluster::EVENTS_KEPT_FOR;
 
 /// The number of the first subscriber. Normal clients are counted from zero, and there are fewer.
 const FIRST: u64 = 3_000;
@@ -27,6 +31,8 @@ const PAUSE_ODDS: u32 = 15;
 const PAUSE: Duration = Duration::from_secs(2);
 /// One in `REWIND_ODDS` restarts continues at the position that was saved at the previous rewind.
 const REWIND_ODDS: u32 = 6;
+/// The lease whose grant [`Workload::check_watch`] waits for.
+const CHECKED_TTL_MS: u64 = 300;
 
 /// What a subscriber knows about a partition.
 #[derive(Clone, Default)]
@@ -128,5 +134,41 @@ async fn follow(actor: &mut Actor, mut watch: Watch) {
             };
             actor.note("watches_continued");
         }
+    }
+}
+
+impl Workload {
+    /// Begins a watch in a healthy cluster, lets `transfer` move the leader of partition 0, and takes a lock there. The
+    /// next leader must report the grant, although the watcher asks it only afterwards.
+    ///
+    /// # Errors
+    /// [`ClientError::Compacted`] for a gap, unless the watcher was away so long that the nodes may drop its events.
+    pub async fn check_watch(&self, transfer: impl Future) -> Result<(), ClientError> {
+        let (actor, setting) = (self.observer(), &self.common.setting);
+        let resource = (0..u32::MAX)
+            .map(|number| Resource::new(&format!("watched-{number}")).expect("it is short"))
+            .find(|resource| resource.partition(setting.partitions) == PartitionId(0))
+            .expect("each partition has names");
+        // The search for the leader may take seconds.
+        actor.client.holder(resource.as_str()).await?;
+        let began = setting.truth.now();
+        let mut watch = actor.client.watch(WatchTarget::Lock(resource.clone())).await?;
+        transfer.await;
+        let request = acts::try_lock(&resource, &actor.client.new_owner(), CHECKED_TTL_MS);
+        match actor.client.request(request).await {
+            Err(ClientError::Full(_)) => return Ok(()),
+            taken => drop(taken?),
+        }
+        let event = tokio::select! {
+            biased;
+            event = watch.next() => event,
+            () = actor.pass(final_check::TIMEOUT) => panic!("the grant of {resource} was not reported"),
+        };
+        // Half of the time is a margin for the clocks of the nodes.
+        if setting.truth.now() - began < EVENTS_KEPT_FOR / 2 {
+            assert_eq!(event?.kind, EventKind::Granted, "the first event of {resource}");
+            actor.note("watches_handed_over");
+        }
+        Ok(())
     }
 }
