@@ -4,19 +4,21 @@
 //! take effect, now or later. Each variant is either definite or indefinite. An outcome such as `Busy` is not an error.
 
 use crate::limits;
-use crate::types::{ClusterId, Full, InvalidInput, NodeId, PartitionId};
+use crate::types::{ClusterId, Full, InvalidInput, NodeId, PartitionId, Term};
 
 /// The last known leader of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderHint {
     /// The leader.
     pub node: NodeId,
+    /// Its term; zero if that is not known.
+    pub term: Term,
     /// Its client address; empty if this node does not know it yet.
     pub address: String,
 }
 
 /// Another node is the leader of a partition, or there is none at the moment.
-/// Between nodes, a leader also names itself to refuse a late request.
+/// Between nodes, a leader also names itself to refuse a request that is late, or for an earlier term.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.describe())]
 pub struct NotLeader {

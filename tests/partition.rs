@@ -23,12 +23,12 @@ use kapu::raft::{Body, Entry, Message, Position, Role};
 use kapu::types::{Index, NodeId, PartitionId, Term};
 
 /// The refusal of a replica that does not lead. Without a cluster map, it has no address.
-fn not_leader(leader: Option<NodeId>) -> PartitionError {
+fn not_leader(leader: Option<(NodeId, Term)>) -> PartitionError {
     let address = String::new();
     PartitionError::NotLeader(NotLeader {
         partition: PartitionId(0),
         partitions: 1,
-        leader: leader.map(|node| LeaderHint { node, address }),
+        leader: leader.map(|(node, term)| LeaderHint { node, term, address }),
     })
 }
 
@@ -149,8 +149,9 @@ fn replica_that_does_not_lead_refuses_and_names_the_leader() {
     let answer = follower.propose("a");
     let question = follower.query("count");
     follower.settle();
-    assert_eq!(answer.get(), Some(Err(not_leader(Some(leader)))));
-    assert_eq!(question.get(), Some(Err(not_leader(Some(leader)))));
+    let term = follower.core.status().term;
+    assert_eq!(answer.get(), Some(Err(not_leader(Some((leader, term))))));
+    assert_eq!(question.get(), Some(Err(not_leader(Some((leader, term))))));
 }
 
 #[test]
@@ -559,7 +560,7 @@ fn only_a_leader_that_a_majority_confirms_is_reported() {
     assert_eq!(confirmed.text(), "");
     let refused = replicas.node(1).confirm();
     replicas.settle();
-    let leader = Some(bench_top::node(1));
+    let leader = Some((bench_top::node(1), replicas.node(0).core.status().term));
     assert_eq!(refused.get(), Some(Err(not_leader(leader))));
 }
 

@@ -28,7 +28,7 @@ use crate::node::roster::NodeRoster;
 use crate::partition::actor::StatusCell;
 use crate::partition::{DiskWork, Mailbox, Reply, WatchRequest, Watched};
 use crate::status::PartitionStatus;
-use crate::types::{ClusterId, NodeId, PartitionId};
+use crate::types::{ClusterId, NodeId, PartitionId, Term};
 
 /// Sends requests to a node. Cheap to clone. After the node has stopped, requests fail with
 /// [`PartitionError::Stopping`].
@@ -376,17 +376,27 @@ impl Inner {
         })
     }
 
+    /// The latest term that the replica of this node or the heartbeats of a leader have shown.
+    pub(super) fn term(&self, partition: PartitionId) -> Term {
+        let own = self.partitions.get(partition.0 as usize).map(|view| view.status().term);
+        let heard = self.directory.leader(partition).map(|(_, term)| term);
+        own.max(heard).unwrap_or_default()
+    }
+
+    /// The leader, which may be this node. The hint has no address.
+    pub(super) fn leader_hint(&self, partition: PartitionId) -> Option<LeaderHint> {
+        let (term, address) = (self.term(partition), String::new());
+        self.leader(partition).map(|node| LeaderHint { node, term, address })
+    }
+
     /// Adds the leader, and its client address as the leader sends it in its frames.
     pub(super) fn locate(&self, mut error: NotLeader) -> NotLeader {
-        let named = error
-            .leader
-            .map(|leader| leader.node)
-            .or_else(|| self.leader(error.partition));
+        let named = error.leader.or_else(|| self.leader_hint(error.partition));
         error.leader = named
-            .filter(|node| *node != self.config.node_id)
-            .map(|node| LeaderHint {
-                node,
-                address: self.inbound.address(node).unwrap_or_default(),
+            .filter(|hint| hint.node != self.config.node_id)
+            .map(|hint| LeaderHint {
+                address: self.inbound.address(hint.node).unwrap_or_default(),
+                ..hint
             });
         error
     }

@@ -55,18 +55,16 @@ impl NodeHandle {
     /// The latest term of a partition that this node knows. It needs no replica for that.
     #[must_use]
     pub fn term(&self, partition: PartitionId) -> Term {
-        let own = self
-            .0
-            .partitions
-            .get(partition.0 as usize)
-            .map(|view| view.status().term);
-        let heard = self.0.directory.leader(partition).map(|(_, term)| term);
-        own.max(heard).unwrap_or_default()
+        self.0.term(partition)
     }
 
-    /// A refusal that names the leader of a partition, if that is known and another node.
-    pub(crate) fn not_leader(&self, partition: PartitionId) -> NotLeader {
-        self.0.locate(NotLeader::without_leader(partition, self.partitions()))
+    /// A refusal that names the leader of a partition, if that is known. It is for other nodes: it has no client
+    /// address, and may name this node.
+    pub(crate) fn redirect_peer(&self, partition: PartitionId) -> NotLeader {
+        NotLeader {
+            leader: self.0.leader_hint(partition),
+            ..NotLeader::without_leader(partition, self.partitions())
+        }
     }
 
     /// Waits until this node learns of a new leader that is not `old`. That may never happen.

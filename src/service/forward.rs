@@ -26,7 +26,7 @@ use crate::admin::{AdminReply, AdminRequest, BackupStep};
 use crate::client::{CallOptions, Caller};
 use crate::clock::Clock;
 use crate::env::Spawn;
-use crate::error::{AdminError, CallError, NotLeader, Overloaded, RequestError};
+use crate::error::{AdminError, CallError, LeaderHint, NotLeader, Overloaded, RequestError};
 use crate::limits;
 use crate::lock::{Command, Outcome, Request};
 use crate::node::NodeHandle;
@@ -185,17 +185,14 @@ impl Forwarder {
         }
         // A node without a cluster could not check the cluster of the request.
         let cluster = self.node().cluster().ok_or_else(|| self.no_leader(partition))?;
-        let (mut hint, mut pause, mut asked_in) = (None, PAUSE_MIN, Term(0));
-        let mut was_late = false;
+        let (mut hint, mut pause, mut was_corrected) = (None, PAUSE_MIN, false);
         let mut permit = RetryPermit {
             pool: leader_waiters,
             taken: None,
         };
         loop {
             let (known, term) = (self.node().leader(partition), self.node().term(partition));
-            let route = route((known, term), hint.take(), asked_in);
-            asked_in = term;
-            if let Some((leader, term)) = route {
+            if let Some((leader, term)) = route((known, term), hint.take()) {
                 // If a firewall drops the packets, each attempt takes long to fail.
                 if permit.is_missing() && self.is_unreachable(leader) && !permit.try_take() {
                     return Err(self.no_leader(partition));
@@ -207,13 +204,13 @@ impl Forwarder {
                     () = self.wait_for_lost_leader(partition, &mut permit) => return Err(LOST),
                 };
                 match result {
-                    Err(RequestError::NotLeader(refusal)) => hint = refusal.leader.map(|leader| leader.node),
+                    Err(RequestError::NotLeader(refusal)) => hint = refusal.leader,
                     Err(RequestError::Unknown(_)) if !matches!(request, Request::Command(_)) => {}
                     result => return result,
                 }
-                // A leader names itself if it has refused the deadline. Its reply has corrected the next one.
-                if hint == Some(leader) && !was_late {
-                    was_late = true;
+                // A leader names itself if it has refused the deadline or the term. Its reply has corrected both.
+                if hint.as_ref().is_some_and(|hint| hint.node == leader) && !was_corrected {
+                    was_corrected = true;
                     continue;
                 }
             }
@@ -348,14 +345,12 @@ impl Forwarder {
     }
 }
 
-/// The leader for the next attempt, and its term. This node knows `known` and `term`, and has got `hint` for an attempt
-/// that it made in the term `asked_in`. If it has learned of a later term since then, the hint may be outdated.
+/// The leader for the next attempt, and its term: that of `hint`, unless this node knows a later term.
 ///
-/// A hint has no term, so this guesses the next one. If the guess is too low, the leader refuses the attempt. If it is
-/// 1 too high, a delayed attempt is still refused: a node that leads again after another one is at least 2 terms later.
-fn route((known, term): (Option<NodeId>, Term), hint: Option<NodeId>, asked_in: Term) -> Option<(NodeId, Term)> {
+/// The hints of older versions have no term, and are ignored. Elections skip terms, so it cannot be guessed.
+fn route((known, term): (Option<NodeId>, Term), hint: Option<LeaderHint>) -> Option<(NodeId, Term)> {
     match hint {
-        Some(leader) if hint != known && term == asked_in => Some((leader, term.next())),
+        Some(hint) if hint.term >= term && hint.term != Term::default() => Some((hint.node, hint.term)),
         _ => Some((known?, term)),
     }
 }
@@ -407,13 +402,24 @@ impl Drop for LeaveOnDrop<'_> {
 mod tests {
     use super::*;
 
-    /// With an outdated hint, an attempt named the term in which that node would lead again.
     #[test]
     fn a_hint_counts_only_until_this_node_learns_of_a_later_term() {
-        let (known, hinted) = (NodeId(1), NodeId(2));
-        let after = |term| route((Some(known), Term(term)), Some(hinted), Term(4));
-        assert_eq!(after(4), Some((hinted, Term(5))));
-        assert_eq!(after(6), Some((known, Term(6))));
-        assert_eq!(route((None, Term(6)), Some(hinted), Term(4)), None);
+        let (known, node) = (NodeId(1), NodeId(2));
+        let hint = |term| {
+            Some(LeaderHint {
+                node,
+                term: Term(term),
+                address: String::new(),
+            })
+        };
+        let in_term = |term| route((Some(known), Term(term)), hint(50));
+        assert_eq!([4, 50].map(in_term), [Some((node, Term(50))); 2]);
+        assert_eq!(in_term(51), Some((known, Term(51))));
+        assert_eq!(route((None, Term(51)), hint(50)), None);
+        assert_eq!(
+            route((None, Term(0)), hint(0)),
+            None,
+            "any leader would accept term zero"
+        );
     }
 }

@@ -5,7 +5,7 @@
 
 use super::{DecodeError, pb};
 use crate::error::{Denied, LeaderHint, NotLeader, Overloaded, RequestError};
-use crate::types::{ClusterId, Full, InvalidInput, NodeId, PartitionId};
+use crate::types::{ClusterId, Full, InvalidInput, NodeId, PartitionId, Term};
 use pb::failure::Code;
 use pb::invalid_input::Kind;
 
@@ -63,6 +63,7 @@ fn encode_not_leader(error: &NotLeader) -> pb::NotLeader {
         partition: error.partition.0,
         partitions: error.partitions,
         leader_node: leader.map_or(0, |leader| leader.node.0),
+        leader_term: leader.map_or(0, |leader| leader.term.0),
         leader_address: leader.map_or_else(String::new, |leader| leader.address.clone()),
     }
 }
@@ -119,6 +120,7 @@ pub(super) fn decode_failure(failure: &pb::Failure) -> Result<RequestError, Deco
 fn decode_not_leader(not_leader: pb::NotLeader) -> NotLeader {
     let leader = (not_leader.leader_node != 0).then_some(LeaderHint {
         node: NodeId(not_leader.leader_node),
+        term: Term(not_leader.leader_term),
         address: not_leader.leader_address,
     });
     NotLeader {

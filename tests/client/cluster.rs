@@ -15,7 +15,7 @@ use kapu::error::{CallError, LeaderHint, NotLeader, RequestError};
 use kapu::lock::{Command, HoldId, Outcome, Query, Request, Table};
 use kapu::machine::Ticket;
 use kapu::status::{NodeInfo, NodeStatus, PartitionStatus};
-use kapu::types::{ClusterId, FencingToken, Identity, Index, LogTime, NodeId, Owner, PartitionId, Resource};
+use kapu::types::{ClusterId, FencingToken, Identity, Index, LogTime, NodeId, Owner, PartitionId, Resource, Term};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::oneshot;
@@ -315,6 +315,7 @@ impl State {
         };
         let leader = named.map(|node| LeaderHint {
             node: NodeId(node as u64 + 1),
+            term: Term::default(),
             address: address(node),
         });
         Err(RequestError::NotLeader(NotLeader {

@@ -21,7 +21,7 @@ use kapu::raft::{
     SnapshotEnd, SnapshotRows,
 };
 use kapu::status::{NodeInfo, NodeStatus, PartitionStatus};
-use kapu::types::*;
+use kapu::types::{Term, *};
 use kapu::wire::admin::{decode_admit, decode_removal, encode_admit, encode_removal};
 use kapu::wire::{self, FrameHeader, pb};
 use prost::Message as _;
@@ -289,6 +289,7 @@ fn not_leader() -> RequestError {
         partitions: 8,
         leader: Some(LeaderHint {
             node: NodeId(2),
+            term: Term(7),
             address: "127.0.0.1:2070".to_owned(),
         }),
     })

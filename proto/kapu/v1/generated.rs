@@ -667,6 +667,9 @@ pub struct NotLeader {
     /// The leader's address for clients; empty if it is not known.
     #[prost(string, tag = "4")]
     pub leader_address: ::prost::alloc::string::String,
+    /// The term of that leader; zero if it is not known. Only nodes need it, to forward requests.
+    #[prost(uint64, tag = "5")]
+    pub leader_term: u64,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -192,7 +192,7 @@ impl Pipeline {
         };
         let checked = accepted.and(counted).and_then(|()| Ok(checked?));
         match checked.and_then(|request| self.entrance.check_term(&request, term).map(|()| request)) {
-            Ok(request) if is_late => answer.send(&Err(self.redirect_to_self(&request).into()), None),
+            Ok(request) if is_late => answer.send(&Err(self.redirect_to_self(&request, term).into()), None),
             Ok(request) if forward => self.forward(request, timeout, trace, answer),
             Ok(request) => {
                 let reply = move |result| answer.send(&result, None);
@@ -218,13 +218,14 @@ impl Pipeline {
     }
 
     /// The refusal of a late request. A forwarder that still waits repeats the request with a new deadline.
-    fn redirect_to_self(&self, request: &Request) -> NotLeader {
+    fn redirect_to_self(&self, request: &Request, term: Term) -> NotLeader {
         let (node, partitions) = (self.entrance.node(), self.entrance.partitions());
         NotLeader {
             partition: request.partition(partitions),
             partitions,
             leader: Some(LeaderHint {
                 node,
+                term,
                 address: String::new(),
             }),
         }

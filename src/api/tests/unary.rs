@@ -36,6 +36,7 @@ async fn a_call_to_a_follower_returns_the_leader() {
         partitions: 8,
         leader: Some(LeaderHint {
             node: NodeId(2),
+            term: Term(7),
             address: "10.0.0.2:2070".to_owned(),
         }),
     });

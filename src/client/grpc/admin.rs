@@ -9,7 +9,7 @@ use crate::admin::{AdminReply, AdminRequest, RemovalStep};
 use crate::clock::BoxFuture;
 use crate::error::{AdminError, Denied, LeaderHint, NotLeader};
 use crate::security::channel::Channel;
-use crate::types::{ClusterId, NodeId, PartitionId};
+use crate::types::{ClusterId, NodeId, PartitionId, Term};
 use crate::wire::admin::{decode_admission, encode_admit, encode_removal};
 use crate::wire::{decode_status, pb};
 use pb::cluster_service_client::ClusterServiceClient;
@@ -111,6 +111,7 @@ fn error_of(status: &Status) -> AdminError {
                 partitions: number("kapu-partitions"),
                 leader: node.map(|node| LeaderHint {
                     node: NodeId(node),
+                    term: Term::default(),
                     address: text("kapu-leader-address").unwrap_or_default().to_owned(),
                 }),
             })

@@ -228,6 +228,7 @@ async fn a_refusal_comes_with_all_that_routing_needs() {
     let (id, _) = stream.request().await;
     let leader_address = "10.0.0.7:2070".to_owned();
     let not_leader = pb::NotLeader {
+        leader_term: 7,
         partition: 2,
         partitions: 8,
         leader_node: 7,

@@ -3,7 +3,7 @@
 use super::*;
 use crate::error::NotLeader;
 use crate::lock::Query;
-use crate::types::{NodeId, PartitionId, Resource};
+use crate::types::{NodeId, PartitionId, Resource, Term};
 
 fn endpoint(text: &str) -> Endpoint {
     Endpoint::parse(text).unwrap()
@@ -32,6 +32,7 @@ fn one_of_each() -> (Request, Request) {
 fn not_leader(partitions: u32, address: Option<&str>) -> CallError {
     let leader = address.map(|address| LeaderHint {
         node: NodeId(9),
+        term: Term::default(),
         address: address.to_owned(),
     });
     let partition = PartitionId(0);

@@ -25,6 +25,7 @@ impl Core {
             partitions: self.partitions,
             leader: leader.map(|node| LeaderHint {
                 node,
+                term: self.raft.term(),
                 address: String::new(),
             }),
         }

@@ -8,6 +8,7 @@ use crate::client::{CallOptions, Caller};
 use crate::env::TokioSpawn;
 use crate::error::{CallError, LeaderHint};
 use crate::status::NodeStatus;
+use crate::types::Term;
 
 const TEST_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -79,6 +80,18 @@ impl Pair {
         }
     }
 
+    /// The second node leads. It refuses each request, and names itself as the leader of `term`.
+    async fn refused_by_leader_of(term: Term) -> Self {
+        let (node, address) = (NodeId(2), String::new());
+        let refusal = NotLeader {
+            leader: Some(LeaderHint { node, term, address }),
+            ..NotLeader::without_leader(PartitionId(0), 1)
+        };
+        let pair = Self::start(Some(CallError::Request(refusal.into()))).await;
+        in_time(elect(&pair.nodes, node)).await;
+        pair
+    }
+
     /// Forwards a request to the second node. Returns its options, and the request, which still runs.
     async fn forward(
         &mut self,
@@ -144,17 +157,22 @@ async fn a_request_needs_a_permit_to_wait_for_a_leader_that_cannot_be_reached() 
 /// Symptom: after an idle minute, a call with a timeout of 10 ms failed, and said that there was no leader.
 #[tokio::test]
 async fn a_request_with_a_refused_deadline_is_repeated_once_without_a_pause() {
-    let (node, address) = (NodeId(2), String::new());
-    let refusal = NotLeader {
-        leader: Some(LeaderHint { node, address }),
-        ..NotLeader::without_leader(PartitionId(0), 1)
-    };
-    let mut pair = Pair::start(Some(CallError::Request(refusal.into()))).await;
-    in_time(elect(&pair.nodes, node)).await;
+    let mut pair = Pair::refused_by_leader_of(Term::default()).await;
     // The timeout is too short for a pause.
     let result = pair.forwarder.request(try_lock("a"), Duration::from_millis(1)).await;
     assert!(matches!(result, Err(RequestError::NotLeader(_))), "{result:?}");
     assert_eq!(std::iter::from_fn(|| pair.sent.try_recv().ok()).count(), 2);
+    pair.stop().await;
+}
+
+/// Symptom: a removed node learned no new terms, so the next leader refused to take its waiters out of their lines.
+#[tokio::test]
+async fn the_next_attempt_names_the_term_of_the_hint() {
+    let later = Term(u64::MAX);
+    let mut pair = Pair::refused_by_leader_of(later).await;
+    let (first, _) = in_time(pair.forward(&Arc::new(Semaphore::new(1)))).await;
+    assert!(first.term < later);
+    assert_eq!(pair.sent.try_recv().unwrap().term, later);
     pair.stop().await;
 }
 
@@ -180,13 +198,19 @@ async fn a_delayed_request_is_refused_when_its_leader_leads_again() {
 async fn delay_a_request(pair: &mut Pair) {
     let (delayed, _) = pair.forward(&Arc::new(Semaphore::new(1))).await;
     let nodes = &pair.nodes;
-    // The old leader names the new one, as soon as it knows it.
-    let names_first = |refusal| matches!(refusal, Err(RequestError::NotLeader(NotLeader { leader: Some(hint), .. })) if hint.node == NodeId(1));
-    elect(nodes, NodeId(1)).await;
-    while !names_first(nodes[1].check_term(&try_lock("a"), delayed.term)) {
-        tokio::task::yield_now().await;
-        elect(nodes, NodeId(1)).await;
+    for leader in [NodeId(1), NodeId(2)] {
+        // The refusal names the current leader with its term, as soon as the node knows them.
+        let is_current = |hint: &LeaderHint| hint.node == leader && hint.term == nodes[0].node().term(PartitionId(0));
+        loop {
+            elect(nodes, leader).await;
+            match nodes[1].check_term(&try_lock("a"), delayed.term) {
+                Err(RequestError::NotLeader(refusal)) if refusal.leader.as_ref().is_some_and(is_current) => break,
+                result => assert!(
+                    result.is_err() || leader == NodeId(1),
+                    "its old leader accepts it again"
+                ),
+            }
+            tokio::task::yield_now().await;
+        }
     }
-    elect(nodes, NodeId(2)).await;
-    assert!(nodes[1].check_term(&try_lock("a"), delayed.term).is_err());
 }

@@ -8,7 +8,7 @@ use crate::lock::{
     Acquire, Bookmark, Command, Event, EventKind, HoldId, Holder, ListRange, Listed, Outcome, Query, Request,
     WatchRequest, WatchedEvent,
 };
-use crate::types::{Identity, *};
+use crate::types::{Identity, Term, *};
 use crate::wire::{outcome_from_reply, outcome_to_reply};
 
 pub fn resource() -> impl Strategy<Value = Resource> {
@@ -236,8 +236,9 @@ pub fn error() -> impl Strategy<Value = RequestError> {
             13 => InvalidInput::Other,
             _ => InvalidInput::NoOperation,
         });
-    let leader = (1..=u64::MAX, ".{0,30}").prop_map(|(node, address)| LeaderHint {
+    let leader = (1..=u64::MAX, any::<u64>(), ".{0,30}").prop_map(|(node, term, address)| LeaderHint {
         node: NodeId(node),
+        term: Term(term),
         address,
     });
     let not_leader = (any::<u32>(), any::<u32>(), prop::option::of(leader));
