@@ -221,7 +221,7 @@ async fn waiting_calls_leave_streams_for_an_unlock() {
     // `observe` waits for a holder, and on a busy machine the calls take longer than the default lease.
     let held = lock(client.clone(), "a", grant(&client, 86_400).await).await.unwrap();
     let calls = stream::repeat(client.election_client()).take(limits::CONNECTION_WAITERS_MAX);
-    let calls = calls.map(async |mut client| client.observe("a").await.unwrap());
+    let calls = calls.map(|mut client| async move { client.observe("a").await.unwrap() });
     let _observers: Vec<_> = calls.buffer_unordered(256).collect().await;
     assert_eq!(code(client.lock("a", None).await), Code::ResourceExhausted);
     client.unlock(held.key()).await.unwrap();
