@@ -132,7 +132,11 @@ impl Listener {
         tokio::select! {
             biased;
             _ = places.acquire_many(all) => {}
-            () = clock.sleep(limits::HAND_OVER_TIMEOUT_MAX) => {}
+            () = clock.sleep(limits::HAND_OVER_TIMEOUT_MAX) => tracing::warn!(
+                waiters = limits::PLACES_KEPT_MAX - places.available_permits(),
+                "this node stops, but some of its waiters may still be in line. They may get their locks, and block \
+                 others until their leases end: see `kapu list --waiting` and `kapu force-release`"
+            ),
         }
     }
 

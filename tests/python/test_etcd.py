@@ -23,6 +23,20 @@ def test_a_leader_that_stops_takes_its_waiters_out_of_their_lines(cluster, follo
     poll(lambda: not follower.waiters(name))
 
 
+def test_a_node_that_stops_without_a_leader_warns_of_its_waiters(cluster, follower, name):
+    follower.post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS)
+    with follower.channel() as channel:
+        call = lock_pb2_grpc.LockStub(channel).Lock.future(lock_pb2.LockRequest(name=name.encode()))
+        poll(lambda: follower.waiters(name))
+        for node in cluster.nodes:
+            if node is not follower:
+                node.kill()
+        follower.process.terminate()
+        assert call.exception(TIMEOUT)
+    follower.logs("some of its waiters may still be in line")
+    follower.kill()
+
+
 def test_only_the_cluster_that_a_call_names_grants_the_lock(follower, name):
     with follower.channel() as channel:
 
