@@ -35,6 +35,11 @@ impl Following {
         Some(&self.assignment.as_ref()?.placement)
     }
 
+    /// The number of nodes in the cluster map.
+    pub fn nodes(&self) -> Option<usize> {
+        Some(self.assignment.as_ref()?.nodes.len())
+    }
+
     /// The revision of the last placement that committed members have matched.
     pub fn placed(&self) -> u64 {
         self.agreed.map_or(0, |(revision, _)| revision)

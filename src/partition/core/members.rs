@@ -124,8 +124,8 @@ impl Core {
         }
     }
 
-    /// The best of `voters` that is live and not slow. Among equals, the number of the partition decides, so that they
-    /// share the leaderships of this node.
+    /// The best of `voters` that is live and not slow. The partition number breaks a tie, so that one voter does
+    /// not get all leaderships.
     fn faster_voter(&self, voters: &[NodeId]) -> Option<FollowerStatus> {
         let members = self.raft.membership().members();
         let live = voters.iter().filter_map(|node| self.raft.live_follower(*node));
@@ -135,7 +135,9 @@ impl Core {
         let rank = |voter: &FollowerStatus| (self.can_take_over(voter), members[&voter.node].priority);
         let highest = best.iter().map(rank).max()?;
         best.retain(|voter| rank(voter) == highest);
-        Some(best.swap_remove(self.partition.0 as usize % best.len()))
+        // Each of n founders leads every n-th partition. With four, the numbers of one leader are all even or all odd.
+        let turn = self.partition.0 as usize / self.following.nodes()?;
+        Some(best.swap_remove(turn % best.len()))
     }
 
     fn can_take_over(&self, follower: &FollowerStatus) -> bool {
