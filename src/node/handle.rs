@@ -386,7 +386,11 @@ impl Inner {
     /// The leader, which may be this node. The hint has no address.
     pub(super) fn leader_hint(&self, partition: PartitionId) -> Option<LeaderHint> {
         let (term, address) = (self.term(partition), String::new());
-        self.leader(partition).map(|node| LeaderHint { node, term, address })
+        let known = (self.leader(partition)?, term);
+        // The replica may still follow the leader of an earlier term.
+        let heard = self.directory.leader(partition).filter(|(_, heard)| *heard >= term);
+        let (node, term) = heard.unwrap_or(known);
+        Some(LeaderHint { node, term, address })
     }
 
     /// Adds the leader, and its client address as the leader sends it in its frames.

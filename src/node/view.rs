@@ -60,7 +60,7 @@ impl NodeHandle {
 
     /// A refusal that names the leader of a partition, if that is known. It is for other nodes: it has no client
     /// address, and may name this node.
-    pub(crate) fn redirect_peer(&self, partition: PartitionId) -> NotLeader {
+    pub(crate) fn not_leader_for_peer(&self, partition: PartitionId) -> NotLeader {
         NotLeader {
             leader: self.0.leader_hint(partition),
             ..NotLeader::without_leader(partition, self.partitions())

@@ -185,7 +185,7 @@ impl Forwarder {
         }
         // A node without a cluster could not check the cluster of the request.
         let cluster = self.node().cluster().ok_or_else(|| self.no_leader(partition))?;
-        let (mut hint, mut pause, mut was_corrected) = (None, PAUSE_MIN, false);
+        let (mut hint, mut pause, mut has_retried_at_once) = (None, PAUSE_MIN, false);
         let mut permit = RetryPermit {
             pool: leader_waiters,
             taken: None,
@@ -208,9 +208,10 @@ impl Forwarder {
                     Err(RequestError::Unknown(_)) if !matches!(request, Request::Command(_)) => {}
                     result => return result,
                 }
-                // A leader names itself if it has refused the deadline or the term. Its reply has corrected both.
-                if hint.as_ref().is_some_and(|hint| hint.node == leader) && !was_corrected {
-                    was_corrected = true;
+                // A leader names itself if it has refused the deadline or the term. The refusal has its time and its
+                // term, so the next attempt needs no pause.
+                if hint.as_ref().is_some_and(|hint| hint.node == leader) && !has_retried_at_once {
+                    has_retried_at_once = true;
                     continue;
                 }
             }
@@ -347,7 +348,7 @@ impl Forwarder {
 
 /// The leader for the next attempt, and its term: that of `hint`, unless this node knows a later term.
 ///
-/// The hints of older versions have no term, and are ignored. Elections skip terms, so it cannot be guessed.
+/// Ignores a hint without a term, as older versions send it: term zero would disable [`LockHandle::check_term`].
 fn route((known, term): (Option<NodeId>, Term), hint: Option<LeaderHint>) -> Option<(NodeId, Term)> {
     match hint {
         Some(hint) if hint.term >= term && hint.term != Term::default() => Some((hint.node, hint.term)),

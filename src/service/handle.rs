@@ -66,7 +66,7 @@ impl LockHandle {
         }
         let partition = request.partition(self.0.partitions());
         match term < self.0.term(partition) {
-            true => Err(self.0.redirect_peer(partition).into()),
+            true => Err(self.0.not_leader_for_peer(partition).into()),
             false => Ok(()),
         }
     }

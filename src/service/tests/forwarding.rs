@@ -198,19 +198,22 @@ async fn a_delayed_request_is_refused_when_its_leader_leads_again() {
 async fn delay_a_request(pair: &mut Pair) {
     let (delayed, _) = pair.forward(&Arc::new(Semaphore::new(1))).await;
     let nodes = &pair.nodes;
-    for leader in [NodeId(1), NodeId(2)] {
-        // The refusal names the current leader with its term, as soon as the node knows them.
-        let is_current = |hint: &LeaderHint| hint.node == leader && hint.term == nodes[0].node().term(PartitionId(0));
-        loop {
-            elect(nodes, leader).await;
-            match nodes[1].check_term(&try_lock("a"), delayed.term) {
-                Err(RequestError::NotLeader(refusal)) if refusal.leader.as_ref().is_some_and(is_current) => break,
-                result => assert!(
-                    result.is_err() || leader == NodeId(1),
-                    "its old leader accepts it again"
-                ),
-            }
-            tokio::task::yield_now().await;
+    wait_for_hint(nodes, NodeId(1), delayed.term).await;
+    elect(nodes, NodeId(2)).await;
+    assert!(nodes[1].check_term(&try_lock("a"), delayed.term).is_err());
+    wait_for_hint(nodes, NodeId(2), delayed.term).await;
+}
+
+/// Elects `leader`, and waits until the second node refuses a request of the term `old` with that leader and its term.
+async fn wait_for_hint(nodes: &[LockHandle], leader: NodeId, old: Term) {
+    loop {
+        elect(nodes, leader).await;
+        if let Err(RequestError::NotLeader(refusal)) = nodes[1].check_term(&try_lock("a"), old)
+            && let Some(hint) = refusal.leader
+            && (hint.node, hint.term) == (leader, nodes[0].node().term(PartitionId(0)))
+        {
+            return;
         }
+        tokio::task::yield_now().await;
     }
 }
