@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kapu::ClientError;
+
 use crate::cluster::{Cluster, wait_until};
 use crate::evidence::{Ending, Evidence};
 use crate::front::{self, SimClientMachines};
@@ -136,7 +138,7 @@ async fn recover(cluster: &Cluster, options: &Options, workload: &Workload) -> (
             .map(|node| node_address(node, CLIENT_PORT).to_string())
             .collect();
         unanswered.extend(workload.check_forwarding(&endpoints, cluster.transfer(0)).await);
-        check_watch(cluster, workload).await;
+        unanswered.extend(check_watch(cluster, workload).await);
         unanswered.extend(workload.check_after(change_leaders(cluster, options)).await);
         wait_until(timeout, || all_back() && cluster.all_applied()).await;
     }
@@ -146,13 +148,13 @@ async fn recover(cluster: &Cluster, options: &Options, workload: &Workload) -> (
     (unanswered, final_check_ns)
 }
 
-/// A watch must continue at the next leader, unless that replica may have just received a snapshot.
-async fn check_watch(cluster: &Cluster, workload: &Workload) {
+/// A watch must continue at the next leader. Returns the error.
+async fn check_watch(cluster: &Cluster, workload: &Workload) -> Option<String> {
     let snapshots = cluster.recorder().seen().snapshots;
-    if let Err(error) = workload.check_watch(cluster.transfer(0)).await
-        && cluster.recorder().seen().snapshots == snapshots
-    {
-        cluster.report_failure(0, format!("a watch in a healthy cluster: {error}"));
+    match workload.check_watch(cluster.transfer(0)).await.err()? {
+        // A replica has no events from before its snapshot.
+        ClientError::Compacted if cluster.recorder().seen().snapshots != snapshots => None,
+        error => Some(format!("a watch in a healthy cluster: {error}")),
     }
 }
 

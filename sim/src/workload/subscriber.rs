@@ -142,7 +142,8 @@ impl Workload {
     /// next leader must report the grant, although the watcher asks it only afterwards.
     ///
     /// # Errors
-    /// [`ClientError::Compacted`] for a gap, unless the watcher was away so long that the nodes may drop its events.
+    /// [`ClientError::Compacted`] for a gap, or the error of a request. Ignores a gap if the check took more than half
+    /// of [`EVENTS_KEPT_FOR`].
     pub async fn check_watch(&self, transfer: impl Future) -> Result<(), ClientError> {
         let (actor, setting) = (self.observer(), &self.common.setting);
         let resource = (0..u32::MAX)
@@ -165,9 +166,9 @@ impl Workload {
             () = actor.pass(final_check::TIMEOUT) => panic!("the grant of {resource} was not reported"),
         };
         // Half of the time is a margin for the clocks of the nodes.
-        if setting.truth.now() - began < EVENTS_KEPT_FOR / 2 {
+        if setting.truth.now() - began < EVENTS_KEPT_FOR / 2 || event != Err(ClientError::Compacted) {
             assert_eq!(event?.kind, EventKind::Granted, "the first event of {resource}");
-            actor.note("watches_handed_over");
+            actor.note("watches_checked");
         }
         Ok(())
     }
