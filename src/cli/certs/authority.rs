@@ -23,7 +23,7 @@ use crate::cli::seams::random_bytes;
 use crate::clock::{Clock as _, SystemClock, millis};
 use crate::security::{FileError, Identity, Tls, read_file};
 
-pub const KEY: &str = "ca.key";
+const KEY: &str = "ca.key";
 /// The list of all certificates, from which the list of the revoked ones is made.
 const RECORDS: &str = "ca.json";
 const CA_VALID: Duration = Duration::from_hours(20 * 365 * 24);
@@ -66,6 +66,10 @@ impl Authority {
         authority.save(&[])?;
         authority.publish_revoked(&[])?;
         Ok(authority)
+    }
+
+    pub fn exists_in(folder: &Path) -> bool {
+        folder.join(KEY).exists()
     }
 
     pub fn open(folder: &Path) -> Result<Self, FileError> {

@@ -3,7 +3,7 @@
 
 use std::fs::Permissions;
 use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use tempfile::{NamedTempFile, TempDir};
@@ -45,36 +45,34 @@ pub fn create_secret(path: &Path, text: &str) -> Result<(), FileError> {
     sync_name(path)
 }
 
-/// Creates a folder with what `fill` writes. An empty folder is replaced, also behind a symbolic link.
+/// Creates a folder of certificates with what `fill` writes. Follows a symbolic link, and replaces an empty folder.
 pub fn create_whole(folder: &Path, fill: impl FnOnce(&Path) -> Result<(), Failure>) -> Result<(), Failure> {
     let target = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
-    if let Some(reason) = why_not_replaceable(&target) {
+    let refuse = |reason: &str| {
         let inside = folder.join("certs");
-        return Err(FileError::new(
+        FileError::new(
             folder,
             format!("{reason}. Name a new folder, such as {}", inside.display()),
         )
-        .into());
+    };
+    if target.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+        return Err(refuse("it is not empty").into());
     }
+    // The rename would leave the shell in a deleted directory.
+    if std::env::current_dir().is_ok_and(|current| current == target) {
+        return Err(refuse("it is the working directory").into());
+    }
+    // An empty folder may be a mount point, or in a parent that this user cannot change.
+    let failed = |error: io::Error| match target.is_dir() {
+        true => refuse(&format!("it cannot be replaced: {}", error.kind())),
+        false => FileError::new(folder, error),
+    };
     let draft = parent_of(&target)
         .and_then(|parent| TempDir::with_prefix_in(DRAFT_PREFIX, parent))
-        .map_err(at(folder))?;
+        .map_err(failed)?;
     fill(draft.path())?;
-    std::fs::rename(&draft, &target).map_err(at(folder))?;
+    std::fs::rename(&draft, &target).map_err(failed)?;
     Ok(sync_name(&target)?)
-}
-
-/// Why a rename cannot replace the folder at this canonical path. `None` if it can, or if there is no folder.
-fn why_not_replaceable(folder: &Path) -> Option<&'static str> {
-    let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
-    if folder.read_dir().ok()?.next().is_some() {
-        Some("it is not empty")
-    } else if std::env::current_dir().is_ok_and(|current| current == folder) {
-        // The rename would leave the shell in a deleted directory.
-        Some("it is the working directory")
-    } else {
-        (device(folder) != device(folder.parent()?)).then_some("it is a mount point")
-    }
 }
 
 /// Makes a rename to `path` durable.

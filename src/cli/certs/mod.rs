@@ -130,7 +130,7 @@ pub fn run(command: CertsCommand, node_name: &str) -> Result<Exit, Failure> {
 /// # Errors
 /// As [`run`].
 pub fn init(folder: &Path, hosts: &[String], node_name: &str, valid: Duration) -> Result<(), Failure> {
-    if folder.join(authority::KEY).exists() {
+    if Authority::exists_in(folder) {
         let reason = "it has a CA already. To add or renew a certificate, use `kapu certs node` or `kapu certs client`";
         return Err(FileError::new(folder, reason).into());
     }
