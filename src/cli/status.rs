@@ -459,7 +459,7 @@ If you have set the clock of node 3 back, restart that node. Leases do not depen
 
     /// Symptom: a node led nothing, and only its log said why.
     #[test]
-    fn a_slow_disk_is_shown_but_is_no_warning() {
+    fn a_slow_disk_is_shown_but_passes_the_check() {
         let mut one = status(1, &[(Role::Follower, 2)]);
         one.disk_is_slow = true;
         let view = ClusterView::of(vec![("h1:1".into(), Ok(one))]);

@@ -75,6 +75,7 @@ fn open_file(path: &Path) -> io::Result<File> {
 pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
     let device = directory.metadata()?.dev();
     for path in directory.canonicalize()?.ancestors() {
+        // A mount point is not new, so its parents need no sync.
         if path.metadata()?.dev() != device {
             break;
         }
