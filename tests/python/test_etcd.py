@@ -3,7 +3,7 @@
 import grpc
 from etcd import lease_pb2, lease_pb2_grpc, lock_pb2, lock_pb2_grpc
 
-from nodes import LONG_MS, TIMEOUT, poll
+from nodes import LONG_MS, TIMEOUT, Cluster, poll
 
 
 def test_a_leader_that_stops_takes_its_waiters_out_of_their_lines(cluster, follower, name):
@@ -23,18 +23,16 @@ def test_a_leader_that_stops_takes_its_waiters_out_of_their_lines(cluster, follo
     poll(lambda: not follower.waiters(name))
 
 
-def test_a_node_that_stops_without_a_leader_warns_of_its_waiters(cluster, follower, name):
-    follower.post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS)
-    with follower.channel() as channel:
+def test_a_node_that_stops_without_a_leader_warns_of_its_waiters(tmp_path, name):
+    with Cluster(tmp_path, [], []) as cluster, cluster.nodes[0].channel() as channel:
+        node, other = cluster.nodes
+        node.post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS)
         call = lock_pb2_grpc.LockStub(channel).Lock.future(lock_pb2.LockRequest(name=name.encode()))
-        poll(lambda: follower.waiters(name))
-        for node in cluster.nodes:
-            if node is not follower:
-                node.kill()
-        follower.process.terminate()
+        poll(lambda: node.waiters(name))
+        other.kill()
+        node.process.terminate()
         assert call.exception(TIMEOUT)
-    follower.logs("some of its waiters may still be in line")
-    follower.kill()
+        node.logs("some of its waiters may still be in line")
 
 
 def test_only_the_cluster_that_a_call_names_grants_the_lock(follower, name):
