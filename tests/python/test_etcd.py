@@ -17,7 +17,7 @@ def test_a_leader_that_stops_takes_its_waiters_out_of_their_lines(cluster, follo
         calls = [lock.future(lock_pb2.LockRequest(name=resource.encode(), lease=lease)) for resource in names]
         poll(lambda: len(follower.waiters(name)) == len(names))
         leader.process.terminate()
-        assert all("is stopping" in call.exception(TIMEOUT).details() for call in calls)
+        assert all("is stopping; revoke the lease" in call.exception(TIMEOUT).details() for call in calls)
     assert leader.process.wait(TIMEOUT) == 0
     leader.kill()
     poll(lambda: not follower.waiters(name))
