@@ -22,6 +22,7 @@ use crate::clock::{Clock as _, SystemClock};
 use crate::error::AdminError;
 use crate::limits;
 use crate::raft::Standing;
+use crate::status::SLOW_DISK;
 use crate::types::{ClusterId, NodeId};
 use partitions::PartitionList;
 use transfer::{PartitionName, transfer};
@@ -336,6 +337,8 @@ struct NodeRow {
     live: bool,
     /// Why it does not take part in the cluster, or not completely, in its own words.
     waits_for: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    disk_is_slow: bool,
     /// Whether it is being removed.
     leaving: bool,
     draining: bool,
@@ -368,7 +371,8 @@ impl NodeRow {
 
     fn state(&self) -> String {
         let entries = |count| format!("{count} {}", if count == 1 { "entry" } else { "entries" });
-        match (self.lacks, &self.waits_for) {
+        let slow_disk = (self.disk_is_slow && self.live).then_some(SLOW_DISK);
+        match (self.lacks, self.waits_for.as_deref().or(slow_disk)) {
             (Some(lacks @ 1..), Some(reason)) => format!("{} behind, and {reason}", entries(lacks)),
             (_, Some(reason)) => format!("up, but {reason}"),
             _ if !self.live => "no reply".to_owned(),
@@ -432,6 +436,7 @@ impl NodeList {
                 .status(*node)
                 .and_then(|status| status.trouble())
                 .map(str::to_owned);
+            row.disk_is_slow = view.status(*node).is_some_and(|status| status.disk_is_slow);
             row.up_to_date = row.live && row.lacks.is_some_and(|lacks| lacks <= limits::CAUGHT_UP_ENTRIES_MAX);
         }
         Self {

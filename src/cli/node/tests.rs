@@ -133,3 +133,10 @@ fn exit_codes_distinguish_refused_changes_from_those_to_retry() {
     assert_eq!(exit(AdminError::Unknown("lost".to_owned())), Exit::Unknown);
     assert_eq!(exit(AdminError::NoPartition(PartitionId(9), 1)), Exit::Usage);
 }
+
+#[test]
+fn a_slow_disk_is_shown() {
+    let mut view = view();
+    view.nodes[0].state.as_mut().unwrap().disk_is_slow = true;
+    assert_eq!(NodeList::of(&view).nodes[0].state(), format!("up, but {SLOW_DISK}"));
+}
