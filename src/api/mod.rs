@@ -133,9 +133,10 @@ impl Listener {
             biased;
             _ = places.acquire_many(all) => {}
             () = clock.sleep(limits::HAND_OVER_TIMEOUT_MAX) => tracing::warn!(
-                waiters = limits::PLACES_KEPT_MAX - places.available_permits(),
-                "this node stops, but some of its waiters may still be in line. They may get their locks, and block \
-                 others until their leases end: see `kapu list --waiting` and `kapu force-release`"
+                "this node stops, but its clean-up is unfinished for {} of the calls that have waited. Such a call may \
+                 still take its lock, and block others until its lease ends. Check that a holder has gone before you \
+                 use `kapu force-release`",
+                limits::PLACES_KEPT_MAX - places.available_permits()
             ),
         }
     }

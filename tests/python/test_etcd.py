@@ -32,7 +32,7 @@ def test_a_node_that_stops_without_a_leader_warns_of_its_waiters(tmp_path, name)
         other.kill()
         node.process.terminate()
         assert call.exception(TIMEOUT)
-        node.logs("some of its waiters may still be in line")
+        node.logs("unfinished for 1 of the calls")
 
 
 def test_only_the_cluster_that_a_call_names_grants_the_lock(follower, name):
