@@ -373,13 +373,15 @@ def test_new_certificates_do_not_replace_the_working_directory(tmp_path, monkeyp
 
 def test_new_certificates_follow_a_link_to_an_empty_folder(tmp_path):
     """Symptom: "Not a directory"."""
-    (tmp_path / "real").mkdir()
+    (tmp_path / "real").mkdir(mode=0o700)
     (tmp_path / "link").symlink_to("real")
     assert f"{tmp_path}/link/node-N" in kapu("certs", "init", f"{tmp_path}/link/", "--nodes", "a")
     assert (tmp_path / "link").is_symlink() and (tmp_path / "real" / "ca.key").exists()
+    assert (tmp_path / "real").stat().st_mode & 0o777 == 0o700
 
 
 def test_only_a_folder_with_a_ca_gets_the_advice_to_add_certificates(tmp_path):
     kapu("certs", "init", tmp_path / "ca", "--nodes", "a")
+    (tmp_path / "ca" / "ca.key").unlink()  # It may be kept in a safer place.
     assert "kapu certs node" in kapu("certs", "init", tmp_path / "ca", "--nodes", "a", code=2)
     assert f"such as {tmp_path}/certs" in kapu("certs", "init", tmp_path, "--nodes", "a", code=2)

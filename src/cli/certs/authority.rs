@@ -69,7 +69,7 @@ impl Authority {
     }
 
     pub fn exists_in(folder: &Path) -> bool {
-        folder.join(KEY).exists()
+        folder.join(Tls::CA).exists()
     }
 
     pub fn open(folder: &Path) -> Result<Self, FileError> {

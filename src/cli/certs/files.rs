@@ -1,7 +1,7 @@
 //! Writes files that appear whole or not at all, and survive a power failure.
 //! Only their owner can read keys and tokens.
 
-use std::fs::Permissions;
+use std::fs::{Metadata, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -71,6 +71,9 @@ pub fn create_whole(folder: &Path, fill: impl FnOnce(&Path) -> Result<(), Failur
         .and_then(|parent| TempDir::with_prefix_in(DRAFT_PREFIX, parent))
         .map_err(failed)?;
     fill(draft.path())?;
+    if let Some(old) = target.metadata().ok().filter(Metadata::is_dir) {
+        std::fs::set_permissions(&draft, old.permissions()).map_err(failed)?;
+    }
     std::fs::rename(&draft, &target).map_err(failed)?;
     Ok(sync_name(&target)?)
 }
