@@ -380,8 +380,26 @@ def test_new_certificates_follow_a_link_to_an_empty_folder(tmp_path):
     assert (tmp_path / "real").stat().st_mode & 0o777 == 0o700
 
 
+def test_a_link_without_a_target_is_explained(tmp_path):
+    """Symptom: "Not a directory"."""
+    (tmp_path / "link").symlink_to("missing")
+    for end in ["", "/"]:
+        assert "its target does not exist" in kapu("certs", "init", f"{tmp_path}/link{end}", "--nodes", "a", code=2)
+
+
+@pytest.mark.parametrize("old", [0o777, 0o555])
+def test_the_mode_of_an_empty_folder_only_limits_the_access_of_others(tmp_path, old):
+    """Symptoms: another user could prepare a folder, and then replace access.toml. A read-only draft kept its keys."""
+    (tmp_path / "old").mkdir()
+    (tmp_path / "old").chmod(old)
+    for folder in ["old", "new"]:
+        kapu("certs", "init", tmp_path / folder, "--nodes", "a")
+    assert (tmp_path / "old").stat().st_mode & 0o777 == (tmp_path / "new").stat().st_mode & (old | 0o700)
+
+
 def test_only_a_folder_with_a_ca_gets_the_advice_to_add_certificates(tmp_path):
     kapu("certs", "init", tmp_path / "ca", "--nodes", "a")
+    assert "it is not empty" in kapu("certs", "init", tmp_path / "ca" / "node-1", "--nodes", "a", code=2)
     (tmp_path / "ca" / "ca.key").unlink()  # It may be kept in a safer place.
     assert "kapu certs node" in kapu("certs", "init", tmp_path / "ca", "--nodes", "a", code=2)
     assert f"such as {tmp_path}/certs" in kapu("certs", "init", tmp_path, "--nodes", "a", code=2)

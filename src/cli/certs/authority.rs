@@ -68,8 +68,9 @@ impl Authority {
         Ok(authority)
     }
 
+    /// Looks for the records: the key may be kept elsewhere, and the folders of nodes have the certificate too.
     pub fn exists_in(folder: &Path) -> bool {
-        folder.join(Tls::CA).exists()
+        folder.join(RECORDS).exists()
     }
 
     pub fn open(folder: &Path) -> Result<Self, FileError> {

@@ -1,12 +1,12 @@
 //! Writes files that appear whole or not at all, and survive a power failure.
 //! Only their owner can read keys and tokens.
 
-use std::fs::{Metadata, Permissions};
+use std::fs::Permissions;
 use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use tempfile::{NamedTempFile, TempDir};
+use tempfile::{Builder, NamedTempFile};
 
 use crate::cli::exit::Failure;
 use crate::security::FileError;
@@ -14,6 +14,9 @@ use crate::storage::file::sync_directory;
 
 const SECRET: u32 = 0o600;
 const PUBLIC: u32 = 0o644;
+/// The mode of a new folder, before the umask.
+const FOLDER: u32 = 0o777;
+const OWNER_OF_FOLDER: u32 = 0o700;
 /// Lets an operator recognize the drafts of a killed command. They may contain keys.
 const DRAFT_PREFIX: &str = ".unfinished-kapu-";
 
@@ -46,7 +49,9 @@ pub fn create_secret(path: &Path, text: &str) -> Result<(), FileError> {
 }
 
 /// Creates a folder of certificates with what `fill` writes. Follows a symbolic link, and replaces an empty folder.
-pub fn create_whole(folder: &Path, fill: impl FnOnce(&Path) -> Result<(), Failure>) -> Result<(), Failure> {
+pub fn create_certs_folder(folder: &Path, fill: impl FnOnce(&Path) -> Result<(), Failure>) -> Result<(), Failure> {
+    // This comes first: the system may forbid a link of another user, but `canonicalize` does not check that.
+    let mode = new_mode(folder).map_err(at(folder))?;
     let target = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
     let refuse = |reason: &str| {
         let inside = folder.join("certs");
@@ -68,14 +73,25 @@ pub fn create_whole(folder: &Path, fill: impl FnOnce(&Path) -> Result<(), Failur
         false => FileError::new(folder, error),
     };
     let draft = parent_of(&target)
-        .and_then(|parent| TempDir::with_prefix_in(DRAFT_PREFIX, parent))
+        .and_then(|parent| draft_builder(mode).tempdir_in(parent))
         .map_err(failed)?;
     fill(draft.path())?;
-    if let Some(old) = target.metadata().ok().filter(Metadata::is_dir) {
-        std::fs::set_permissions(&draft, old.permissions()).map_err(failed)?;
-    }
     std::fs::rename(&draft, &target).map_err(failed)?;
     Ok(sync_name(&target)?)
+}
+
+/// The mode for the folder that replaces `folder`, before the umask. A private folder stays private. But the old mode
+/// must not add permissions: another user may have created that folder.
+fn new_mode(folder: &Path) -> io::Result<u32> {
+    match folder.metadata() {
+        Ok(old) => Ok(old.permissions().mode() & FOLDER | OWNER_OF_FOLDER),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        // With a slash at the end, `is_symlink` would follow the link.
+        Err(_) if folder.components().as_path().is_symlink() => Err(io::Error::other(
+            "it is a link, and its target does not exist. Create the target, or name another folder",
+        )),
+        Err(_) => Ok(FOLDER),
+    }
 }
 
 /// Makes a rename to `path` durable.
@@ -89,13 +105,16 @@ pub fn at<E: std::fmt::Display>(path: &Path) -> impl Fn(E) -> FileError {
 }
 
 fn prepare(path: &Path, text: &str, mode: u32) -> io::Result<NamedTempFile> {
-    let mut file = tempfile::Builder::new()
-        .prefix(DRAFT_PREFIX)
-        .permissions(Permissions::from_mode(mode))
-        .tempfile_in(parent_of(path)?)?;
+    let mut file = draft_builder(mode).tempfile_in(parent_of(path)?)?;
     file.write_all(text.as_bytes())?;
     file.as_file().sync_all()?;
     Ok(file)
+}
+
+fn draft_builder(mode: u32) -> Builder<'static, 'static> {
+    let mut builder = Builder::new();
+    builder.prefix(DRAFT_PREFIX).permissions(Permissions::from_mode(mode));
+    builder
 }
 
 fn parent_of(path: &Path) -> io::Result<&Path> {

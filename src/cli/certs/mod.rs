@@ -134,7 +134,7 @@ pub fn init(folder: &Path, hosts: &[String], node_name: &str, valid: Duration) -
         let reason = "it has a CA already. To add or renew a certificate, use `kapu certs node` or `kapu certs client`";
         return Err(FileError::new(folder, reason).into());
     }
-    files::create_whole(folder, |folder| {
+    files::create_certs_folder(folder, |folder| {
         let authority = Authority::create(folder)?;
         for (number, host) in (1..).zip(hosts) {
             authority.issue(&format!("node-{number}"), &[host.clone(), node_name.to_owned()], valid)?;
