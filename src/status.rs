@@ -8,7 +8,8 @@ use crate::raft::{FollowerStatus, Membership, Role};
 use crate::types::{ClusterId, FeatureLevel, Index, NodeId, PartitionId, Term};
 
 /// What users read about a node with [`NodeStatus::disk_is_slow`].
-pub const SLOW_DISK: &str = "it avoids leading, because its disk is slow; see \"A disk is slow\" in OPERATIONS.md";
+pub const SLOW_DISK_WARNING: &str =
+    "it avoids leading, because its disk is slow; see \"A disk is slow\" in OPERATIONS.md";
 
 /// The part of the status that `kapu serve` adds to that of the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -22,7 +22,7 @@ use crate::clock::{Clock as _, SystemClock};
 use crate::error::AdminError;
 use crate::limits;
 use crate::raft::Standing;
-use crate::status::SLOW_DISK;
+use crate::status::SLOW_DISK_WARNING;
 use crate::types::{ClusterId, NodeId};
 use partitions::PartitionList;
 use transfer::{PartitionName, transfer};
@@ -370,9 +370,15 @@ impl NodeRow {
     }
 
     fn state(&self) -> String {
+        match self.disk_is_slow {
+            true => format!("{}; {SLOW_DISK_WARNING}", self.progress()),
+            false => self.progress(),
+        }
+    }
+
+    fn progress(&self) -> String {
         let entries = |count| format!("{count} {}", if count == 1 { "entry" } else { "entries" });
-        let slow_disk = (self.disk_is_slow && self.live).then_some(SLOW_DISK);
-        match (self.lacks, self.waits_for.as_deref().or(slow_disk)) {
+        match (self.lacks, &self.waits_for) {
             (Some(lacks @ 1..), Some(reason)) => format!("{} behind, and {reason}", entries(lacks)),
             (_, Some(reason)) => format!("up, but {reason}"),
             _ if !self.live => "no reply".to_owned(),

@@ -17,7 +17,7 @@ use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
 use crate::config::LogEngine;
 use crate::limits;
-use crate::status::{PartitionStatus, SLOW_DISK};
+use crate::status::{PartitionStatus, SLOW_DISK_WARNING};
 use crate::types::NodeId;
 
 /// How long `--check` waits for followers that lack committed entries. It covers two slow syncs of 1 s.
@@ -223,7 +223,7 @@ impl Page {
             let state = match (&row.error, &row.waits_for) {
                 (Some(error), _) => format!("not reachable: {error}"),
                 (None, Some(reason)) => format!("up, but {reason}"),
-                (None, None) if row.disk_is_slow => format!("up, but {SLOW_DISK}"),
+                (None, None) if row.disk_is_slow => format!("up, but {SLOW_DISK_WARNING}"),
                 (None, None) => "up".to_owned(),
             };
             let mut version = row.version.as_deref().unwrap_or("-").to_owned();

@@ -13,7 +13,7 @@ use crate::api::rest::{Json, Problem};
 use crate::error::AdminError;
 use crate::raft::{FollowerStatus, Role};
 use crate::security::{Access, Permission};
-use crate::status::{NodeInfo, NodeStatus, SLOW_DISK};
+use crate::status::{NodeInfo, NodeStatus, SLOW_DISK_WARNING};
 use crate::types::{NodeId, PartitionId};
 
 #[derive(Serialize)]
@@ -129,7 +129,7 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
         .into_iter()
         .chain(status.findings.warnings.iter().map(|warning| warning.text.clone()))
         .chain(status.pause_warning())
-        .chain(status.disk_is_slow.then(|| SLOW_DISK.to_owned()))
+        .chain(status.disk_is_slow.then(|| SLOW_DISK_WARNING.to_owned()))
         .chain(status.clocks_ahead.iter().map(clock))
         .collect()
 }

@@ -134,9 +134,13 @@ fn exit_codes_distinguish_refused_changes_from_those_to_retry() {
     assert_eq!(exit(AdminError::NoPartition(PartitionId(9), 1)), Exit::Usage);
 }
 
+/// Symptom: the warning replaced "up to date", for which an operator waits before a removal.
 #[test]
-fn a_slow_disk_is_shown() {
+fn a_slow_disk_is_shown_beside_the_progress() {
     let mut view = view();
     view.nodes[0].state.as_mut().unwrap().disk_is_slow = true;
-    assert_eq!(NodeList::of(&view).nodes[0].state(), format!("up, but {SLOW_DISK}"));
+    assert_eq!(
+        NodeList::of(&view).nodes[0].state(),
+        format!("up to date; {SLOW_DISK_WARNING}")
+    );
 }
