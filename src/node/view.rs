@@ -293,6 +293,8 @@ impl NodeHandle {
             ..
         } = &*self.0;
         let map = roster.map();
+        // Inside of the struct, the mutex would stay locked until its end, and each heartbeat would wait.
+        let disk_is_slow = self.0.directory.slow_disks().own().is_slow;
         NodeStatus {
             cluster: config.cluster.clone(),
             cluster_id: gate.cluster(),
@@ -303,7 +305,7 @@ impl NodeHandle {
             level: map.level,
             node_id: config.node_id,
             log_engine: self.0.log_engine.to_owned(),
-            disk_is_slow: self.0.directory.slow_disks().own().is_slow,
+            disk_is_slow,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             client_address: config.client_address.clone(),
             nodes: self.nodes(&map),
