@@ -313,9 +313,9 @@ impl Entrance {
     }
 
     /// Completes when the node stops, with the error for a call that waits.
-    pub async fn stop_error(&self) -> ClientError {
+    pub async fn stop_error(&self, advice: &str) -> ClientError {
         self.stopped().await;
-        let last = STOPPING.to_owned();
+        let last = advice.to_owned();
         ClientError::Unknown { last }
     }
 

@@ -133,9 +133,9 @@ impl Listener {
             biased;
             _ = places.acquire_many(all) => {}
             () = clock.sleep(limits::HAND_OVER_TIMEOUT_MAX) => tracing::warn!(
-                "this node stops, but its clean-up is unfinished for {} of the calls that have waited. Such a call may \
-                 still take its lock, and block others until its lease ends. Check that a holder has gone before you \
-                 use `kapu force-release`",
+                "this node stops, but could not finish {} of its lock requests at their leaders. Each may get or keep its \
+                 lock until its lease ends. If a lock stays held, check that the program of its holder has ended. Then use \
+                 `kapu force-release`",
                 limits::PLACES_KEPT_MAX - places.available_permits()
             ),
         }

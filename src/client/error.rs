@@ -81,7 +81,7 @@ pub enum ClientError {
     /// locks can be read with a list.
     #[error(
         "some events are missing. Nodes keep only the latest events, and drop them at a restart or ten minutes after the \
-         last watch has ended. A position is also invalid in another cluster, after a restore, or for other locks"
+         last watch has ended. Or the position comes from another cluster, from before a restore, or from a watch of other locks"
     )]
     Compacted,
     /// Definite: the list cannot continue, because a restore has moved the locks to other partitions.

@@ -32,7 +32,7 @@ def test_a_node_that_stops_without_a_leader_warns_of_its_waiters(tmp_path, name)
         other.kill()
         node.process.terminate()
         assert call.exception(TIMEOUT)
-        node.logs("unfinished for 1 of the calls")
+        node.logs("could not finish 1 of its lock requests")
 
 
 def test_only_the_cluster_that_a_call_names_grants_the_lock(follower, name):

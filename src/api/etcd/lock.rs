@@ -6,12 +6,12 @@ use super::key::{Key, decode_name};
 use super::pb::v3lockpb::lock_server::Lock;
 use super::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use super::{Etcd, EtcdApi, Reply, count_waiter, lease_not_found, status_of};
-use crate::client::ClientError;
 use crate::client::proxy::LeaseId;
 use crate::types::Info;
 
 /// The lease may still wait for the lock, so the client must not repeat the call with it.
-const STOPPING: &str = "this node is stopping; revoke the lease, and call another node with a new one";
+const STOPPING_USE_NEW_LEASE: &str =
+    "this node is stopping; revoke the lease if the call had one, and call another node with a new lease";
 
 /// The ttl of the lease that a call without one gets, as in etcd.
 const TTL_MS_DEFAULT: u64 = 60_000;
@@ -32,7 +32,7 @@ impl Etcd {
         let token = tokio::select! {
             biased;
             token = proxy.lock(lease, resource.clone(), info) => token,
-            () = self.entrance.stopped() => Err(ClientError::Unknown { last: STOPPING.to_owned() }),
+            error = self.entrance.stop_error(STOPPING_USE_NEW_LEASE) => Err(error),
         };
         let token = token.map_err(status_of)?.ok_or_else(lease_not_found)?;
         Ok(Key { resource, lease, token })
