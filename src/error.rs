@@ -18,7 +18,7 @@ pub struct LeaderHint {
 }
 
 /// Another node is the leader of a partition, or there is none at the moment.
-/// Between nodes, a leader also names itself to refuse a request that is late, or for an earlier term.
+/// Between nodes, a leader also names itself to refuse a request that is late or names an earlier term.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.describe())]
 pub struct NotLeader {

@@ -138,7 +138,7 @@ async fn recover(cluster: &Cluster, options: &Options, workload: &Workload) -> (
             .map(|node| node_address(node, CLIENT_PORT).to_string())
             .collect();
         unanswered.extend(workload.check_forwarding(&endpoints, cluster.transfer(0)).await);
-        unanswered.extend(check_watch(cluster, workload).await);
+        unanswered.extend(check_watch_unless_snapshot(cluster, workload).await);
         unanswered.extend(workload.check_after(change_leaders(cluster, options)).await);
         wait_until(timeout, || all_back() && cluster.all_applied()).await;
     }
@@ -149,7 +149,7 @@ async fn recover(cluster: &Cluster, options: &Options, workload: &Workload) -> (
 }
 
 /// A watch must continue at the next leader. Returns the error.
-async fn check_watch(cluster: &Cluster, workload: &Workload) -> Option<String> {
+async fn check_watch_unless_snapshot(cluster: &Cluster, workload: &Workload) -> Option<String> {
     let snapshots = cluster.recorder().seen().snapshots;
     match workload.check_watch(cluster.transfer(0)).await.err()? {
         // A replica has no events from before its snapshot.

@@ -383,13 +383,13 @@ impl Inner {
         own.max(heard).unwrap_or_default()
     }
 
-    /// The leader, which may be this node. The hint has no address.
+    /// The leader of the latest known term, which may be this node. Unlike [`Self::leader`], this prefers heartbeats,
+    /// because the replica may still follow the leader of an earlier term. The hint has no address.
     pub(super) fn leader_hint(&self, partition: PartitionId) -> Option<LeaderHint> {
         let (term, address) = (self.term(partition), String::new());
-        let known = (self.leader(partition)?, term);
-        // The replica may still follow the leader of an earlier term.
+        let followed = (self.leader(partition)?, term);
         let heard = self.directory.leader(partition).filter(|(_, heard)| *heard >= term);
-        let (node, term) = heard.unwrap_or(known);
+        let (node, term) = heard.unwrap_or(followed);
         Some(LeaderHint { node, term, address })
     }
 

@@ -11,6 +11,8 @@
 //! - An attempt names the term of its leader. Otherwise a delayed attempt could take effect when that node leads again,
 //!   after the client has repeated the command at another leader, and has sent later ones.
 //! - For the same reason, some commands have a deadline for their arrival (`client/grpc/stream_time.rs`).
+//! - A refusal names the leader and its term, and the next attempt uses both. A removed node gets no heartbeats, so it
+//!   learns of a new leader only from refusals.
 //! - The requests of a stream need permits to wait for a leader. Otherwise those for one partition could fill it.
 
 use std::future::pending;
@@ -208,8 +210,8 @@ impl Forwarder {
                     Err(RequestError::Unknown(_)) if !matches!(request, Request::Command(_)) => {}
                     result => return result,
                 }
-                // A leader names itself if it has refused the deadline or the term. The refusal has its time and its
-                // term, so the next attempt needs no pause.
+                // A leader names itself if the attempt was late or had an old term. The reply carries the leader's clock
+                // and term, so the next attempt needs no pause.
                 if hint.as_ref().is_some_and(|hint| hint.node == leader) && !has_retried_at_once {
                     has_retried_at_once = true;
                     continue;
@@ -348,7 +350,7 @@ impl Forwarder {
 
 /// The leader for the next attempt, and its term: that of `hint`, unless this node knows a later term.
 ///
-/// Ignores a hint without a term, as older versions send it: term zero would disable [`LockHandle::check_term`].
+/// Older versions send hints with term zero. This ignores them, because term zero disables [`LockHandle::check_term`].
 fn route((known, term): (Option<NodeId>, Term), hint: Option<LeaderHint>) -> Option<(NodeId, Term)> {
     match hint {
         Some(hint) if hint.term >= term && hint.term != Term::default() => Some((hint.node, hint.term)),

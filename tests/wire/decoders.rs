@@ -21,7 +21,7 @@ use kapu::raft::{
     SnapshotEnd, SnapshotRows,
 };
 use kapu::status::{NodeInfo, NodeStatus, PartitionStatus};
-use kapu::types::{Term, *};
+use kapu::types::*;
 use kapu::wire::admin::{decode_admit, decode_removal, encode_admit, encode_removal};
 use kapu::wire::{self, FrameHeader, pb};
 use prost::Message as _;

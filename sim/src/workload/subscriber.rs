@@ -143,7 +143,10 @@ impl Workload {
     ///
     /// # Errors
     /// [`ClientError::Compacted`] for a gap, or the error of a request. Ignores a gap if the check took more than half
-    /// of [`EVENTS_KEPT_FOR`].
+    /// of [`EVENTS_KEPT_FOR`]. Skips the check if the nodes have no room for the lock.
+    ///
+    /// # Panics
+    /// The watch reports another event, or none.
     pub async fn check_watch(&self, transfer: impl Future) -> Result<(), ClientError> {
         let (actor, setting) = (self.observer(), &self.common.setting);
         let resource = (0..u32::MAX)
@@ -165,11 +168,13 @@ impl Workload {
             event = watch.next() => event,
             () = actor.pass(final_check::TIMEOUT) => panic!("the grant of {resource} was not reported"),
         };
-        // Half of the time is a margin for the clocks of the nodes.
-        if setting.truth.now() - began < EVENTS_KEPT_FOR / 2 || event != Err(ClientError::Compacted) {
-            assert_eq!(event?.kind, EventKind::Granted, "the first event of {resource}");
-            actor.note("watches_checked");
+        // The nodes may have dropped the events by now. Half of the time is a margin for their clocks.
+        let is_late = setting.truth.now() - began >= EVENTS_KEPT_FOR / 2;
+        if is_late && event == Err(ClientError::Compacted) {
+            return Ok(());
         }
+        assert_eq!(event?.kind, EventKind::Granted, "the first event of {resource}");
+        actor.note("watches_checked");
         Ok(())
     }
 }

@@ -218,6 +218,7 @@ impl Pipeline {
     }
 
     /// The refusal of a late request. A forwarder that still waits repeats the request with a new deadline.
+    /// `term` is that of the request, and has passed `check_term`.
     fn redirect_to_self(&self, request: &Request, term: Term) -> NotLeader {
         let (node, partitions) = (self.entrance.node(), self.entrance.partitions());
         NotLeader {

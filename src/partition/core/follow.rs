@@ -36,7 +36,7 @@ impl Following {
     }
 
     /// The number of nodes in the cluster map.
-    pub fn nodes(&self) -> Option<usize> {
+    pub fn node_count(&self) -> Option<usize> {
         Some(self.assignment.as_ref()?.nodes.len())
     }
 

@@ -135,8 +135,9 @@ impl Core {
         let rank = |voter: &FollowerStatus| (self.can_take_over(voter), members[&voter.node].priority);
         let highest = best.iter().map(rank).max()?;
         best.retain(|voter| rank(voter) == highest);
-        // Each of n founders leads every n-th partition. With four, the numbers of one leader are all even or all odd.
-        let turn = self.partition.0 as usize / self.following.nodes()?;
+        // With n nodes, a node leads every n-th partition. So `partition % 2` can be equal for all of its partitions,
+        // while `partition / n` counts them: 0, 1, 2.
+        let turn = self.partition.0 as usize / self.following.node_count()?;
         Some(best.swap_remove(turn % best.len()))
     }
 

@@ -133,7 +133,7 @@ async fn leaders_avoid_the_slow_disk_if_the_nodes_take_turns() {
     }
 }
 
-/// Symptom: in a cluster of four, one node got all of them.
+/// Symptom: in a cluster of four, one node got all leaderships of the slow node.
 #[tokio::test(start_paused = true)]
 async fn the_leaderships_of_a_slow_node_are_spread() {
     let four = Nodes::<4>::start().await;
