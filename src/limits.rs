@@ -336,8 +336,8 @@ pub const PEER_ALIVE_MS: u64 = 4 * PEER_SILENT_MS;
 pub const DISK_SHARED_MS_MAX: u64 = 5 * PEER_ALIVE_MS;
 /// A node that stops waits for the next leaders of its partitions for two election timeouts, but at least this long.
 pub const HAND_OVER_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// A node that stops waits at most this long for the next leaders. After its port for clients has closed, it waits as
-/// long for the waiters of etcd to leave their lines.
+/// A node that stops waits at most this long for the next leaders, and at the same time for the waiters of etcd to
+/// leave their lines.
 pub const HAND_OVER_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 /// The maximum number of waiting messages for one peer. Above it they are dropped; Raft sends them again.
 pub const PEER_QUEUE_MESSAGES_MAX: usize = 32 * 1024;

@@ -44,8 +44,9 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::response::{IntoResponse, Response};
+use futures_util::FutureExt as _;
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tonic::Status;
 use tonic::service::Routes;
 
@@ -105,9 +106,18 @@ impl Listener {
 
     /// Serves clients, and the requests that other nodes forward through `network`, until `stop` completes. After that,
     /// no more requests are read, those in progress are answered, and the connections are closed, all within two
-    /// seconds. Waiters of etcd then get up to three more to leave their lines. This port has the same [`Security`] as
-    /// `network`.
-    pub async fn serve(self, node: LockHandle, network: GrpcNetwork, options: Options, stop: BoxFuture<'static, ()>) {
+    /// seconds. This port has the same [`Security`] as `network`.
+    ///
+    /// At the stop, waiters of etcd get up to three seconds to leave their lines. Then `waiters_left` is notified. They
+    /// need the node for that, so pass the receiver to [`Node::stop_after`](crate::node::Node::stop_after).
+    pub async fn serve(
+        self,
+        node: LockHandle,
+        network: GrpcNetwork,
+        options: Options,
+        stop: BoxFuture<'static, ()>,
+        waiters_left: oneshot::Sender<()>,
+    ) {
         let (clock, spawn) = (Arc::clone(&options.clock), Arc::clone(&options.spawn));
         let security = &network.security;
         let peers = Arc::new(GrpcCaller::between_nodes(
@@ -125,20 +135,15 @@ impl Listener {
             network.serve_forwarded(Arc::new(port.for_peers(Arc::new(node)).guard(forwarded_routes())));
             port.guard(routes)
         };
-        self.serve_routes(bounds, partitions, routes, stop).await;
-        // Waits until all waiters have left their lines, and so have returned their permits. Leaving may need the next
-        // leader of the partition, so this takes as long as a hand-over.
-        let all = u32::try_from(limits::PLACES_KEPT_MAX).expect("the limit is small");
-        tokio::select! {
-            biased;
-            _ = places.acquire_many(all) => {}
-            () = clock.sleep(limits::HAND_OVER_TIMEOUT_MAX) => tracing::warn!(
-                "this node stops, but could not finish {} of its lock requests at their leaders. Each may get or keep its \
-                 lock until its lease ends. If a lock stays held, check that the program of its holder has ended. Then use \
-                 `kapu force-release`",
-                limits::PLACES_KEPT_MAX - places.available_permits()
-            ),
-        }
+        let stop = stop.shared();
+        let serving = self.serve_routes(bounds, partitions, routes, Box::pin(stop.clone()));
+        let leaving = async {
+            stop.await;
+            wait_until_waiters_left(&places, &*clock).await;
+            let _ = waiters_left.send(());
+        };
+        // The port must see the stop first, so that no new call takes a place afterwards.
+        tokio::join!(biased; serving, leaving);
     }
 
     async fn serve_routes(
@@ -156,6 +161,22 @@ impl Listener {
             ping_interval: PING_INTERVAL,
         };
         server::serve(settings, self.0, bounds, routes, stop).await;
+    }
+}
+
+/// Waits until all waiters have left their lines, and so have returned their permits. Leaving may need the next leader
+/// of the partition, so this takes as long as a hand-over.
+async fn wait_until_waiters_left(places: &Semaphore, clock: &dyn Clock) {
+    let all = u32::try_from(limits::PLACES_KEPT_MAX).expect("the limit is small");
+    tokio::select! {
+        biased;
+        _ = places.acquire_many(all) => {}
+        () = clock.sleep(limits::HAND_OVER_TIMEOUT_MAX) => tracing::warn!(
+            "this node stops, but could not finish {} of its lock requests at their leaders. Each may get or keep its lock \
+             until its lease ends. `kapu list` and `kapu list --waiting` show the owners. If the program of an owner has \
+             ended, revoke its lease of etcd, or use `kapu force-release`",
+            limits::PLACES_KEPT_MAX - places.available_permits()
+        ),
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::api;
 use crate::cli::exit::{Exit, Failure};
@@ -97,6 +97,7 @@ pub async fn serve_clients(
     network: GrpcNetwork,
     findings: watch::Receiver<Findings>,
     stop: BoxFuture<'static, ()>,
+    waiters_left: oneshot::Sender<()>,
 ) -> Result<BoxFuture<'static, ()>, Failure> {
     let options = api::Options {
         reflection: config.reflection,
@@ -111,5 +112,5 @@ pub async fn serve_clients(
     };
     let listener = api::Listener::bind(&config.listen).await;
     let listener = listener.map_err(|error| Failure::new(Exit::No, error))?;
-    Ok(Box::pin(listener.serve(node, network, options, stop)))
+    Ok(Box::pin(listener.serve(node, network, options, stop, waiters_left)))
 }

@@ -170,7 +170,7 @@ async fn serve(config: ServeConfig, mut signals: Signals, with_parent: bool) -> 
         () = SystemClock.sleep(STOP_MAX) => note(format_args!(
             "the stop took longer than {STOP_MAX:?}; exiting now. No acknowledged request is lost. Check whether the disk hangs (`dmesg`)"
         )),
-        () = async { tokio::join!(node.stop(), clients.stop()); } => tracing::info!("this node has stopped"),
+        () = clients.stop_with(node) => tracing::info!("this node has stopped"),
     }
     result
 }
@@ -292,6 +292,7 @@ fn ended(failure: NodeFailure) -> Result<Exit, Failure> {
 /// The client listener, and a way to stop it.
 struct Clients {
     stop: oneshot::Sender<()>,
+    waiters_left: oneshot::Receiver<()>,
     stopped: oneshot::Receiver<()>,
 }
 
@@ -303,23 +304,31 @@ impl Clients {
         findings: watch::Receiver<Findings>,
     ) -> Result<Self, Failure> {
         let (stop, stopping) = oneshot::channel();
+        let (notify_left, waiters_left) = oneshot::channel();
         let (notify, stopped) = oneshot::channel();
         let until = async move {
             // The sender is dropped only after the signal, or at the end of the process.
             let _ = stopping.await;
         };
         let node = LockHandle::new(node.handle());
-        let serving = seams::serve_clients(config, node, network, findings, Box::pin(until)).await?;
+        let serving = seams::serve_clients(config, node, network, findings, Box::pin(until), notify_left).await?;
         let serving = async move {
             serving.await;
             let _ = notify.send(());
         };
         TokioSpawn.spawn("clients", Box::pin(serving));
-        Ok(Self { stop, stopped })
+        Ok(Self {
+            stop,
+            waiters_left,
+            stopped,
+        })
     }
 
-    async fn stop(self) {
+    /// Stops the listener and `node` at the same time. The node closes after the waiters of etcd have left their lines.
+    async fn stop_with(self, node: Node) {
+        let stopping = node.stop_after(async { self.waiters_left.await.unwrap_or_default() });
         let _ = self.stop.send(());
+        stopping.await;
         let _ = self.stopped.await;
     }
 }

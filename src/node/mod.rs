@@ -253,11 +253,17 @@ impl Node {
     /// From this call on, a waiter of kapu's own protocols keeps its place in line when its call ends. So call this
     /// before you stop the port for clients.
     pub fn stop(self) -> impl Future<Output = ()> {
-        self.handle.0.has_begun_to_stop.store(true, Ordering::Relaxed);
-        self.hand_over_and_close()
+        self.stop_after(async {})
     }
 
-    async fn hand_over_and_close(self) {
+    /// Like [`Self::stop`], but closes only after `last_requests` has completed too. Until then, the node votes, learns
+    /// of new leaders, and serves the partitions that no other node can lead. A node that has failed does not wait.
+    pub fn stop_after(self, last_requests: impl Future<Output = ()>) -> impl Future<Output = ()> {
+        self.handle.0.has_begun_to_stop.store(true, Ordering::Relaxed);
+        self.hand_over_and_close(last_requests)
+    }
+
+    async fn hand_over_and_close(self, last_requests: impl Future<Output = ()>) {
         if !self.handle.0.failure.is_set() {
             let partitions = self.handle.partitions_that_need_this_node();
             if partitions > 0 {
@@ -268,6 +274,11 @@ impl Node {
             }
             let timeout = self.handle.0.config.hand_over_timeout();
             hand_over(&self.handle.0.mailboxes, &*self.handle.0.clock, timeout).await;
+            tokio::select! {
+                biased;
+                _ = self.failed() => {}
+                () = last_requests => {}
+            }
         }
         self.close().await;
     }

@@ -6,21 +6,53 @@ from etcd import lease_pb2, lease_pb2_grpc, lock_pb2, lock_pb2_grpc
 from nodes import LONG_MS, TIMEOUT, Cluster, poll
 
 
+def wait_for_held_locks(node, channel, name, count):
+    """Lets one lease wait for `count` locks whose names begin with `name`. Returns the calls."""
+    names = [f"{name}/{number}" for number in range(count)]
+    for resource in names:
+        node.post("/v1/lock", resource=resource, owner="a", ttl_ms=LONG_MS)
+    lease = lease_pb2_grpc.LeaseStub(channel).LeaseGrant(lease_pb2.LeaseGrantRequest(TTL=600), timeout=TIMEOUT).ID
+    lock = lock_pb2_grpc.LockStub(channel).Lock
+    calls = [lock.future(lock_pb2.LockRequest(name=resource.encode(), lease=lease)) for resource in names]
+    poll(lambda: len(node.waiters(name)) == count)
+    return calls
+
+
+def stop(node, calls):
+    node.process.terminate()
+    assert all("is stopping; revoke the lease" in call.exception(TIMEOUT).details() for call in calls)
+    assert node.process.wait(TIMEOUT) == 0
+    node.kill()
+
+
 def test_a_leader_that_stops_takes_its_waiters_out_of_their_lines(cluster, follower, name):
     """Symptom: the process ended first. The lease then got locks whose calls had failed, and kept them."""
-    leader, names = cluster.leader(0), [f"{name}/{number}" for number in range(24)]
-    for resource in names:
-        follower.post("/v1/lock", resource=resource, owner="a", ttl_ms=LONG_MS)
+    leader = cluster.leader(0)
     with leader.channel() as channel:
-        lease = lease_pb2_grpc.LeaseStub(channel).LeaseGrant(lease_pb2.LeaseGrantRequest(TTL=600), timeout=TIMEOUT).ID
-        lock = lock_pb2_grpc.LockStub(channel).Lock
-        calls = [lock.future(lock_pb2.LockRequest(name=resource.encode(), lease=lease)) for resource in names]
-        poll(lambda: len(follower.waiters(name)) == len(names))
-        leader.process.terminate()
-        assert all("is stopping; revoke the lease" in call.exception(TIMEOUT).details() for call in calls)
-    assert leader.process.wait(TIMEOUT) == 0
-    leader.kill()
+        stop(leader, wait_for_held_locks(follower, channel, name, 24))
     poll(lambda: not follower.waiters(name))
+
+
+def test_a_single_node_that_stops_takes_its_waiters_out_of_their_lines(tmp_path, name):
+    """Symptom: its partitions ended first. After the restart, the lease got locks whose calls had failed."""
+    with Cluster(tmp_path, []) as cluster, cluster.nodes[0].channel() as channel:
+        node = cluster.nodes[0]
+        stop(node, wait_for_held_locks(node, channel, name, 100))
+        assert "could not finish" not in node.log.read_text()
+        cluster.heal()
+        assert not node.waiters(name)
+
+
+def test_a_node_that_stops_finds_the_next_leader_for_its_waiters(tmp_path, name):
+    """Symptom: the node read no more heartbeats, and asked only the dead leader. So its waiter stayed in line."""
+    with Cluster(tmp_path, *[["--replication", 5]] * 5, partitions=1) as cluster:
+        leader = poll(lambda: cluster.nodes[0].status()["leaders"][0])
+        node, other, *_ = [node for node in cluster.nodes if node.number != leader]
+        with node.channel() as channel:
+            calls = wait_for_held_locks(other, channel, name, 1)
+            cluster.nodes[leader - 1].kill()
+            stop(node, calls)
+        assert not other.waiters(name)
 
 
 def test_a_node_that_stops_without_a_leader_warns_of_its_waiters(tmp_path, name):
