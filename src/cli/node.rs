@@ -42,7 +42,8 @@ pub enum NodeCommand {
     #[command(after_help = "Example:
   kapu node remove 2 --timeout 1m
 
-Its replicas first move to other nodes. The id is never used again.
+Its replicas first move to other nodes. The id is never used again. First take the
+node out of the endpoints of etcd clients: their waiting calls could leave locks behind.
 
 To replace a dead node, start a new one with
 `kapu serve --join ADDR`, wait until `kapu node list` shows it as up to date, then remove

@@ -29,7 +29,7 @@ const CATCH_UP_POLL: Duration = Duration::from_millis(100);
 #[derive(Debug, clap::Args)]
 pub struct StatusArgs {
     /// Also exit with 1 if a node does not reply or does not take part in its cluster, unless it is drained; if it has
-    /// a warning; or if it still lacks committed entries after 3s
+    /// a warning; or if it still lacks committed entries after 3s. A slow disk does not count
     #[arg(long)]
     check: bool,
     /// Show each replica of each partition [default: only partitions without a leader]

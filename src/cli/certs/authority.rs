@@ -77,7 +77,7 @@ impl Authority {
         let (key_path, ca_path) = (folder.join(KEY), folder.join(Tls::CA));
         #[expect(clippy::disallowed_methods, reason = "the file is not in a data directory")]
         let lock = File::open(&key_path)
-            .map_err(|error| FileError::new(&key_path, format!("{error}; give the folder of `kapu certs init`")))?;
+            .map_err(|error| FileError::new(&key_path, format!("{error}; this command needs the key of the CA. Give the folder of `kapu certs init`, and put the key back if you have moved it")))?;
         lock.lock().map_err(at(&key_path))?;
         let key =
             KeyPair::from_pem(&read_file(&key_path)?).map_err(|_| FileError::new(&key_path, "it is not a key"))?;

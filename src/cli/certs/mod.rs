@@ -37,7 +37,7 @@ admin = true
 pub enum CertsCommand {
     /// Create a CA, the certificates node-1, node-2, .. and admin, and an access file
     Init {
-        /// A new folder
+        /// A new folder. An empty one is replaced, and then belongs to you
         #[arg(value_name = "DIR")]
         folder: PathBuf,
         /// The host name or IP address of each node
