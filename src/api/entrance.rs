@@ -108,6 +108,7 @@ impl Entrance {
             Arc::clone(&port.places),
             self.connection.lease_permits(),
         )
+        .with_stop(port.running.clone())
     }
 
     /// Counts the waiting requests of a watch, until the result is dropped. `None` at the limit.

@@ -142,7 +142,6 @@ impl Listener {
             wait_until_waiters_left(&places, &*clock).await;
             let _ = waiters_left.send(());
         };
-        // The port must see the stop first, so that no new call takes a place afterwards.
         tokio::join!(biased; serving, leaving);
     }
 
@@ -170,7 +169,8 @@ async fn wait_until_waiters_left(places: &Semaphore, clock: &dyn Clock) {
     let all = u32::try_from(limits::PLACES_KEPT_MAX).expect("the limit is small");
     tokio::select! {
         biased;
-        _ = places.acquire_many(all) => {}
+        // The node will close now, so no later call may take a place.
+        _permits = places.acquire_many(all) => places.close(),
         () = clock.sleep(limits::HAND_OVER_TIMEOUT_MAX) => tracing::warn!(
             "this node stops, but could not finish {} of its lock requests at their leaders. Each may get or keep its lock \
              until its lease ends. `kapu list` and `kapu list --waiting` show the owners. If the program of an owner has \

@@ -69,7 +69,7 @@ pub struct Port {
     pub client_address: String,
     pub partitions: u32,
     /// Its sender is dropped when the node stops.
-    running: watch::Receiver<()>,
+    pub running: watch::Receiver<()>,
     /// The number of proxies so far, for their seeds.
     pub proxies: AtomicU64,
     /// The places in lines that the proxies keep.

@@ -257,7 +257,7 @@ impl Node {
     }
 
     /// Like [`Self::stop`], but closes only after `last_requests` has completed too. Until then, the node votes, learns
-    /// of new leaders, and serves the partitions that no other node can lead. A node that has failed does not wait.
+    /// of new leaders, and serves the partitions of which it is the only voter. A node that has failed does not wait.
     pub fn stop_after(self, last_requests: impl Future<Output = ()>) -> impl Future<Output = ()> {
         self.handle.0.has_begun_to_stop.store(true, Ordering::Relaxed);
         self.hand_over_and_close(last_requests)
@@ -323,7 +323,7 @@ async fn hand_over(mailboxes: &Mailboxes, clock: &dyn Clock, timeout: Duration) 
         biased;
         () = all => {}
         () = clock.sleep(timeout) => tracing::warn!(
-            "not all partitions have a new leader yet; stopping anyway. This is normal if all nodes stop. No lock is lost"
+            "not all partitions have a new leader yet; the stop continues. This is normal if all nodes stop. No lock is lost"
         ),
     }
 }

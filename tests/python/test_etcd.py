@@ -55,6 +55,23 @@ def test_a_node_that_stops_finds_the_next_leader_for_its_waiters(tmp_path, name)
         assert not other.waiters(name)
 
 
+def test_a_stop_does_not_wait_for_a_call_that_has_its_lock(tmp_path, name):
+    """Symptom: within 15 s after such a grant, a stop took 3 s, paused other partitions, and advised to free the lock."""
+    with Cluster(tmp_path, [], [], [], partitions=1) as cluster:
+        leader = poll(lambda: cluster.nodes[0].status()["leaders"][0])
+        node, other = [node for node in cluster.nodes if node.number != leader]
+        with node.channel() as channel:
+            (call,) = wait_for_held_locks(other, channel, name, 1)
+            # This loses an attempt of the call.
+            cluster.nodes[leader - 1].kill()
+            cluster.heal()
+            poll(lambda: other.post("/v1/unlock", resource=f"{name}/0", owner="a").status_code < 500)
+            call.result(TIMEOUT)
+        stop(node, [])
+        assert "could not finish" not in node.log.read_text()
+        assert "lease" in poll(lambda: other.get("/v1/locks", prefix=name).json().get("items"))[0]["owner"]
+
+
 def test_a_node_that_stops_without_a_leader_warns_of_its_waiters(tmp_path, name):
     with Cluster(tmp_path, [], []) as cluster, cluster.nodes[0].channel() as channel:
         node, other = cluster.nodes

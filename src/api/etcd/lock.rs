@@ -29,11 +29,10 @@ impl Etcd {
             id => LeaseId(id.cast_unsigned()),
         };
         // A stop gives up the place. Otherwise the lease could get the lock, and keep it, although the call has failed.
-        // The stop is checked first, because the node does not wait for places that are taken after it.
         let token = tokio::select! {
             biased;
-            error = self.entrance.stop_error(STOPPING_USE_NEW_LEASE) => Err(error),
             token = proxy.lock(lease, resource.clone(), info) => token,
+            error = self.entrance.stop_error(STOPPING_USE_NEW_LEASE) => Err(error),
         };
         let token = token.map_err(status_of)?.ok_or_else(lease_not_found)?;
         Ok(Key { resource, lease, token })

@@ -9,8 +9,9 @@ mod observe;
 mod waiting;
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 use super::Client;
 use crate::types::Identity;
@@ -28,6 +29,8 @@ pub struct Proxy {
     places: Arc<Semaphore>,
     /// See [`crate::limits::CONNECTION_LEASE_REQUESTS_MAX`].
     lease_permits: Arc<Semaphore>,
+    /// Its sender is dropped when the node stops. `None` if the proxy is not told of a stop.
+    running: Option<watch::Receiver<()>>,
 }
 
 impl Proxy {
@@ -47,6 +50,33 @@ impl Proxy {
             identity,
             places,
             lease_permits,
+            running: None,
+        }
+    }
+
+    /// The same proxy, for a node that drops the sender of `running` when it stops.
+    #[must_use]
+    pub fn with_stop(self, running: watch::Receiver<()>) -> Self {
+        let running = Some(running);
+        Self { running, ..self }
+    }
+
+    fn has_stopped(&self) -> bool {
+        self.running
+            .as_ref()
+            .is_some_and(|running| running.has_changed().is_err())
+    }
+
+    /// Sleeps for `time`, or until the node stops.
+    async fn sleep_until_stop(&self, time: Duration) {
+        let sleep = self.client.env().clock.sleep(time);
+        let Some(mut running) = self.running.clone() else {
+            return sleep.await;
+        };
+        tokio::select! {
+            biased;
+            _ = running.changed() => {}
+            () = sleep => {}
         }
     }
 

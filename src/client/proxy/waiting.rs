@@ -42,13 +42,13 @@ impl Place {
 
     /// The waiting has ended with the hold `token`, but a lost request may still arrive. If the hold is released before
     /// that, the request takes the lock again, and a session would keep it. So this gives up the place later, unless
-    /// the hold still exists.
-    pub fn undo_late_request(mut self, resource: Resource, token: FencingToken) {
+    /// the hold still exists. A node that stops checks at once, because it waits for all places.
+    pub fn undo_late_request(mut self, proxy: Proxy, resource: Resource, token: FencingToken) {
         // Dropping the task must not end the hold.
         let (client, give_up, lease) = (self.client.clone(), self.give_up.take(), self.lease);
         let later = async move {
             for _ in 0..GIVE_UP_MAX.as_secs() / LATE_MAX.as_secs() {
-                client.env().clock.sleep(LATE_MAX).await;
+                proxy.sleep_until_stop(LATE_MAX).await;
                 match client.holder(resource.as_str()).await {
                     Ok(Some(holder)) if holder.fencing_token == token => return,
                     // Dropping a place sends its command.
@@ -145,6 +145,10 @@ impl Proxy {
     /// Counts towards the limit of places, until the result is dropped.
     pub(super) fn place_permit(&self) -> Result<OwnedSemaphorePermit, ClientError> {
         let full = |_| {
+            // A node that stops takes all permits.
+            if self.has_stopped() {
+                return ClientError::NotNow("this node is stopping; call another node".to_owned());
+            }
             let (what, limit) = ("the number of clients that wait at this node", limits::PLACES_KEPT_MAX);
             ClientError::NotNow(Overloaded { what, limit }.to_string())
         };
