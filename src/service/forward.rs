@@ -210,8 +210,8 @@ impl Forwarder {
                     Err(RequestError::Unknown(_)) if !matches!(request, Request::Command(_)) => {}
                     result => return result,
                 }
-                // A leader names itself if the attempt was late or had an old term. The reply carries the leader's clock
-                // and term, so the next attempt needs no pause.
+                // A leader names itself if the attempt was late or had an old term. The reply carries the leader's
+                // clock and term, so the next attempt needs no pause.
                 if hint.as_ref().is_some_and(|hint| hint.node == leader) && !has_retried_at_once {
                     has_retried_at_once = true;
                     continue;
