@@ -17,8 +17,8 @@ use super::principal::Principal;
 use super::streams::StreamTask;
 use super::telemetry::Telemetry;
 use crate::admin::{AdminCaller, AdminReply, AdminRequest};
-use crate::client::proxy::Proxy;
-use crate::client::{CallOptions, Caller, Client, ClientEnv, ClientError};
+use crate::client::proxy::{Proxy, STOPPING};
+use crate::client::{CallOptions, Caller, Client, ClientEnv};
 use crate::clock::{BoxFuture, Clock};
 use crate::config::CLIENT_ADDRESS_DEFAULT;
 use crate::error::{AdminError, CallError, Denied, RequestError};
@@ -33,8 +33,6 @@ use crate::wire::timeout_for_node;
 
 /// The header or metadata with the client address of the leader.
 pub const LEADER_KEY: &str = "kapu-leader-address";
-
-pub const STOPPING: &str = "this node is stopping; repeat the call at another node";
 
 /// The replies of a gRPC stream.
 pub type Replies<T> = BoxStream<'static, Result<T, Status>>;
@@ -107,8 +105,8 @@ impl Entrance {
             self.principal.identity(),
             Arc::clone(&port.places),
             self.connection.lease_permits(),
+            port.stop.clone(),
         )
-        .with_stop(port.running.clone())
     }
 
     /// Counts the waiting requests of a watch, until the result is dropped. `None` at the limit.
@@ -313,20 +311,13 @@ impl Entrance {
         self.port.stopped()
     }
 
-    /// Completes when the node stops, with the error for a call that waits.
-    pub async fn stop_error(&self, advice: &str) -> ClientError {
-        self.stopped().await;
-        let last = advice.to_owned();
-        ClientError::Unknown { last }
-    }
-
     /// Ends a gRPC stream with an error when the node stops.
     pub fn replies<T: Send + 'static>(
         &self,
         replies: impl Stream<Item = Result<T, Status>> + Send + 'static,
     ) -> Replies<T> {
         let port = Arc::clone(&self.port);
-        let error = std::iter::once_with(move || port.has_stopped().then(|| Err(Status::unavailable(STOPPING))));
+        let error = std::iter::once_with(move || port.stop.is_cancelled().then(|| Err(Status::unavailable(STOPPING))));
         replies
             .take_until(self.stopped())
             .chain(stream::iter(error.flatten()))

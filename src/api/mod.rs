@@ -44,9 +44,9 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::response::{IntoResponse, Response};
-use futures_util::FutureExt as _;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, oneshot, watch};
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::service::Routes;
 
@@ -128,30 +128,21 @@ impl Listener {
         let forwarder = Forwarder::new(node.clone(), peers.clone(), clock.clone(), spawn);
         let places = Arc::new(Semaphore::new(limits::PLACES_KEPT_MAX));
         let (bounds, partitions) = (bounds(&options, security), node.partitions());
-        let routes = |stopped| {
-            let routes = routes(&options);
-            let port = Port::for_clients(Arc::new(forwarder), security.clone(), options, &places, stopped);
-            peers.on_forced_release(Arc::<Pipelines>::downgrade(&port.pipelines));
-            network.serve_forwarded(Arc::new(port.for_peers(Arc::new(node)).guard(forwarded_routes())));
-            port.guard(routes)
-        };
-        let stop = stop.shared();
-        let serving = self.serve_routes(bounds, partitions, routes, Box::pin(stop.clone()));
-        let leaving = async {
+        let (routes, stopped) = (routes(&options), CancellationToken::new());
+        let port = Port::for_clients(Arc::new(forwarder), security.clone(), options, &places, stopped.clone());
+        peers.on_forced_release(Arc::<Pipelines>::downgrade(&port.pipelines));
+        network.serve_forwarded(Arc::new(port.for_peers(Arc::new(node)).guard(forwarded_routes())));
+        let serving = self.serve_routes(bounds, partitions, port.guard(routes), stopped.clone());
+        let stopping = async {
             stop.await;
+            stopped.cancel();
             wait_until_waiters_left(&places, &*clock).await;
             let _ = waiters_left.send(());
         };
-        tokio::join!(biased; serving, leaving);
+        tokio::join!(stopping, serving);
     }
 
-    async fn serve_routes(
-        self,
-        bounds: Bounds,
-        partitions: u32,
-        routes: impl FnOnce(watch::Receiver<()>) -> Guarded,
-        stop: BoxFuture<'static, ()>,
-    ) {
+    async fn serve_routes(self, bounds: Bounds, partitions: u32, routes: Guarded, stop: CancellationToken) {
         let settings = HttpSettings {
             http1_head_bytes_max: Some(limits::http1_head_bytes_max(partitions)),
             calls_max: Some(limits::CONNECTION_STREAMS_MAX),

@@ -13,7 +13,8 @@ use futures_util::TryFutureExt as _;
 use futures_util::future::{Either, MapOk, Ready, TryJoin, ok, try_join};
 use http::header::{HeaderValue, WWW_AUTHENTICATE};
 use http::{Request, Response};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::service::Routes;
@@ -68,8 +69,8 @@ pub struct Port {
     pub node: NodeId,
     pub client_address: String,
     pub partitions: u32,
-    /// Its sender is dropped when the node stops.
-    pub running: watch::Receiver<()>,
+    /// Is cancelled when the node stops.
+    pub stop: CancellationToken,
     /// The number of proxies so far, for their seeds.
     pub proxies: AtomicU64,
     /// The places in lines that the proxies keep.
@@ -90,7 +91,7 @@ impl Port {
         security: Security,
         options: Options,
         places: &Arc<Semaphore>,
-        running: watch::Receiver<()>,
+        stop: CancellationToken,
     ) -> Self {
         let status = backend.status();
         Self {
@@ -102,7 +103,7 @@ impl Port {
             pipelines: Arc::default(),
             security,
             options,
-            running,
+            stop,
             proxies: AtomicU64::default(),
             places: Arc::clone(places),
             watched: Arc::new(Semaphore::new(limits::WATCHED_PARTITIONS_MAX)),
@@ -127,7 +128,7 @@ impl Port {
                     ..self.options.clone()
                 },
                 &self.places,
-                self.running.clone(),
+                self.stop.clone(),
             )
         }
     }
@@ -138,12 +139,7 @@ impl Port {
 
     /// Completes when the node stops.
     pub fn stopped(&self) -> impl Future<Output = ()> + use<> {
-        let mut running = self.running.clone();
-        async move { drop(running.changed().await) }
-    }
-
-    pub fn has_stopped(&self) -> bool {
-        self.running.has_changed().is_err()
+        self.stop.clone().cancelled_owned()
     }
 
     pub fn readiness(&self) -> &Readiness {

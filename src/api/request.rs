@@ -165,7 +165,7 @@ impl Drop for RequestBody {
             return;
         }
         self.close_http1_after_reply();
-        if !port.has_stopped() {
+        if !port.stop.is_cancelled() {
             let (mut body, stopped) = (std::mem::take(&mut self.body), port.stopped());
             let timer = port.options.clock.sleep(limits::ENDED_CALL_READ_TIME_MAX);
             let mut backlog = self.connection.new_request_counter();

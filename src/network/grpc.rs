@@ -14,10 +14,12 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use http::uri::PathAndQuery;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tonic::Request;
 use tonic::body::Body;
 use tonic::transport::Endpoint;
@@ -166,11 +168,19 @@ pub(crate) async fn serve(
         ping_interval: limits::PEER_PING_INTERVAL,
     };
     let bounds = Bounds::for_peers(limits::peer_connections(descriptors_max()), &network.security);
-    let service = |stopped| PeerService {
-        frames: FrameService { handler, stopped },
-        network,
+    let stopped = CancellationToken::new();
+    let frames = FrameService {
+        handler,
+        stopped: stopped.clone(),
     };
-    server::serve(settings, listener, bounds, service, stop).await;
+    let serving = server::serve(
+        settings,
+        listener,
+        bounds,
+        PeerService { frames, network },
+        stopped.clone(),
+    );
+    tokio::join!(stop.map(|()| stopped.cancel()), serving);
 }
 
 fn configure(endpoint: Endpoint) -> Endpoint {

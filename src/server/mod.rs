@@ -26,11 +26,11 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use hyper_util::server::graceful::GracefulShutdown;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::codegen::Service;
 
-use crate::clock::{BoxFuture, Clock as _, SystemClock};
+use crate::clock::{Clock as _, SystemClock};
 use crate::env::{NetworkError, Spawn as _, TokioSpawn};
 use crate::limits;
 use crate::security::channel::describe;
@@ -59,14 +59,15 @@ pub async fn bind(address: &str) -> Result<TcpListener, NetworkError> {
     })
 }
 
-/// Serves connections within `bounds`, until `stop` completes. The receiver notifies the service to end its streams.
-/// Returns at most `STOP_GRACE` after `stop`. The tasks of connections that are still open then keep running.
+/// Serves connections within `bounds`, until `stop` is cancelled. The service must then end its streams.
+/// Returns at most `STOP_GRACE` later. The tasks of connections that are still open then keep running.
+/// Dropping this future cancels `stop`.
 pub async fn serve<S>(
     settings: HttpSettings,
     listener: TcpListener,
     bounds: Bounds,
-    service: impl FnOnce(watch::Receiver<()>) -> S,
-    stop: BoxFuture<'static, ()>,
+    service: S,
+    stop: CancellationToken,
 ) where
     S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>
         + Clone
@@ -75,8 +76,8 @@ pub async fn serve<S>(
         + 'static,
     S::Future: Send,
 {
-    let (running, stopped) = watch::channel(());
-    let (server, service, open) = (settings.server(), service(stopped), GracefulShutdown::new());
+    let _cancel_on_drop = stop.drop_guard_ref();
+    let (server, open) = (settings.server(), GracefulShutdown::new());
     let serve_connection = |connection: Connection| {
         let (service, state) = (service.clone(), connection.state());
         let answer = service_fn(move |mut request: http::Request<Incoming>| {
@@ -96,10 +97,9 @@ pub async fn serve<S>(
     };
     tokio::select! {
         biased;
-        () = stop => {}
+        () = stop.cancelled() => {}
         () = accept::accept(listener, bounds, serve_connection) => {}
     }
-    drop(running);
     tokio::select! {
         biased;
         () = open.shutdown() => {}

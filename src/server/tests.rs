@@ -107,11 +107,8 @@ fn serve_and_count_tasks(listener: TcpListener) -> mpsc::UnboundedReceiver<usize
         connection_window_bytes: limits::CLIENT_CONNECTION_WINDOW_BYTES,
         ping_interval: Duration::from_secs(600),
     };
-    let (bounds, never) = (
-        Bounds::for_clients(100, &Security::default()),
-        Box::pin(std::future::pending()),
-    );
-    TokioSpawn.spawn("serve", Box::pin(serve(settings, listener, bounds, |_| service, never)));
+    let (bounds, never) = (Bounds::for_clients(100, &Security::default()), CancellationToken::new());
+    TokioSpawn.spawn("serve", Box::pin(serve(settings, listener, bounds, service, never)));
     tasks
 }
 

@@ -5,6 +5,7 @@ use kapu::client::proxy::{LeaseId, Proxy};
 use kapu::clock::Clock as _;
 use kapu::types::{FencingToken, Identity, Info};
 use tokio::sync::{Semaphore, oneshot};
+use tokio_util::sync::CancellationToken;
 
 use super::*;
 
@@ -16,6 +17,7 @@ fn proxy_of(client: Client, partitions: u32) -> Proxy {
         Identity::default(),
         places,
         Semaphore::new(kapu::limits::CONNECTION_LEASE_REQUESTS_MAX).into(),
+        CancellationToken::new(),
     )
 }
 
@@ -152,7 +154,7 @@ fn waiting_call(owner: &str) -> (Executor, Cluster, oneshot::Receiver<Result<(),
     }
     let (proxy, wanted, (sender, result)) = (proxy_of(client, 1), acquire("a", owner), oneshot::channel());
     let call = async move {
-        let _ = sender.send(proxy.wait_for_turn(&wanted, ms(600_000), std::future::pending()).await);
+        let _ = sender.send(proxy.wait_for_turn(&wanted, ms(600_000)).await);
     };
     kapu::env::Spawn::spawn(&executor.world, "call", Box::pin(call));
     executor.run_for(ms(100));

@@ -19,6 +19,7 @@ use kapu::lock::Outcome;
 use kapu::types::{Identity, Info, NodeId, PartitionId};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 use tonic::Code;
 use tonic::body::Body;
 use tonic::transport::Channel;
@@ -321,6 +322,7 @@ fn proxy_with_places(cluster: &Cluster, own: &kapu::Client, count: usize) -> (Pr
         Identity::default(),
         Arc::clone(&places),
         Semaphore::new(kapu::limits::CONNECTION_LEASE_REQUESTS_MAX).into(),
+        CancellationToken::new(),
     );
     (proxy, places)
 }

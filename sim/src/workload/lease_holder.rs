@@ -13,6 +13,7 @@ use kapu::types::{FencingToken, Identity, Info, Resource};
 use rand::RngExt;
 use tokio::sync::Semaphore;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use super::Common;
 use super::client::{Actor, UNRECORDED};
@@ -44,6 +45,7 @@ pub async fn run(common: Arc<Common>, number: u64, mut stopped: watch::Receiver<
         Identity::default(),
         places,
         Semaphore::new(kapu::limits::CONNECTION_LEASE_REQUESTS_MAX).into(),
+        CancellationToken::new(),
     );
     loop {
         tokio::select! {

@@ -6,6 +6,7 @@ use super::key::{Key, decode_name};
 use super::pb::v3lockpb::lock_server::Lock;
 use super::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use super::{Etcd, EtcdApi, Reply, count_waiter, lease_not_found, status_of};
+use crate::client::ClientError;
 use crate::client::proxy::LeaseId;
 use crate::types::Info;
 
@@ -32,7 +33,7 @@ impl Etcd {
         let token = tokio::select! {
             biased;
             token = proxy.lock(lease, resource.clone(), info) => token,
-            error = self.entrance.stop_error(STOPPING_USE_NEW_LEASE) => Err(error),
+            () = self.entrance.stopped() => Err(ClientError::Unknown { last: STOPPING_USE_NEW_LEASE.to_owned() }),
         };
         let token = token.map_err(status_of)?.ok_or_else(lease_not_found)?;
         Ok(Key { resource, lease, token })

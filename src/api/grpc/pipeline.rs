@@ -19,9 +19,10 @@ use tokio_stream::Stream;
 use tonic::{Status, Streaming};
 
 use crate::api::backend::DROPPED;
-use crate::api::entrance::{Answered, Entrance, STOPPING};
+use crate::api::entrance::{Answered, Entrance};
 use crate::api::forced::Notices;
 use crate::api::streams::StreamTask;
+use crate::client::proxy::STOPPING;
 use crate::clock::{BoxFuture, Clock as _, SystemClock, millis};
 use crate::error::{LeaderHint, NotLeader, Overloaded, RequestError};
 use crate::limits;

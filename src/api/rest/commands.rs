@@ -13,7 +13,6 @@ use utoipa::ToSchema;
 use super::extract::whole_ms;
 use super::problem::{Kind, Problem};
 use super::{Json, Node, answer, respond};
-use crate::api::entrance::STOPPING;
 use crate::client::ClientError;
 use crate::clock::millis;
 use crate::lock::{Acquire, Outcome};
@@ -90,7 +89,7 @@ pub async fn lock(Extension(entrance): Node, Json(body): Json<Lock>) -> Result<R
         // From here on, the owner may get the lock although a request fails.
         let proxy = entrance.proxy();
         let left = Duration::from_millis(body.wait_ms - waited_ms);
-        let turn = proxy.wait_for_turn(&wanted, left, entrance.stop_error(STOPPING));
+        let turn = proxy.wait_for_turn(&wanted, left);
         turn.await.map_err(|error| match error {
             ClientError::Full(_) | ClientError::NotNow(_) => error.into(),
             error => Problem::new(Kind::Unknown, error),

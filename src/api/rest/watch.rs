@@ -14,7 +14,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::Node;
 use super::extract::Params;
 use super::problem::{Kind, Problem};
-use crate::api::entrance::STOPPING;
+use crate::client::proxy::STOPPING;
 use crate::client::{ClientError, Watch, WatchTarget};
 use crate::limits::{WATCH_WEIGHT_MIN, WATCHED_PARTITIONS_MAX};
 use crate::lock;

@@ -122,10 +122,9 @@ async fn an_unknown_client_gets_nothing_at_any_entry_point() {
     );
     let (double, asked) = mpsc::unbounded_channel();
     let serving = async move {
-        let all = |running| all_routes(Double::new(double), security.clone(), running);
-        clients
-            .serve_routes(bounds(&options(), &security), 1, all, Box::pin(std::future::pending()))
-            .await;
+        let stop = CancellationToken::new();
+        let all = all_routes(Double::new(double), security.clone(), stop.clone());
+        clients.serve_routes(bounds(&options(), &security), 1, all, stop).await;
     };
     TokioSpawn.spawn("clients", Box::pin(serving));
 

@@ -27,6 +27,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Streaming};
 use tower::ServiceExt as _;
 
+use tokio_util::sync::DropGuard;
+
 use super::*;
 use crate::admin::{AdminReply, AdminRequest, RemovalStep};
 use crate::clock::paused;
@@ -165,7 +167,7 @@ struct Served {
     address: SocketAddr,
     has_map: Arc<AtomicBool>,
     asked: mpsc::UnboundedReceiver<Asked>,
-    stop: oneshot::Sender<()>,
+    stop: DropGuard,
     ended: oneshot::Receiver<()>,
 }
 
@@ -183,9 +185,9 @@ fn options() -> Options {
     }
 }
 
-fn all_routes(backend: Double, security: Security, running: watch::Receiver<()>) -> Guarded {
+fn all_routes(backend: Double, security: Security, stop: CancellationToken) -> Guarded {
     let places = Semaphore::new(limits::PLACES_KEPT_MAX).into();
-    Port::for_clients(Arc::new(backend), security, options(), &places, running).guard(routes(&options()))
+    Port::for_clients(Arc::new(backend), security, options(), &places, stop).guard(routes(&options()))
 }
 
 async fn start() -> Served {
@@ -194,9 +196,9 @@ async fn start() -> Served {
 
 async fn start_with(partitions: u32) -> Served {
     let (double, asked) = mpsc::unbounded_channel();
-    let (stop, stopped) = oneshot::channel();
     let (end, ended) = oneshot::channel();
-    let stopped = async move { stopped.await.unwrap_or_default() };
+    let stopped = CancellationToken::new();
+    let stop = stopped.clone().drop_guard();
     let backend = Double {
         partitions,
         ..Double::new(double)
@@ -204,15 +206,10 @@ async fn start_with(partitions: u32) -> Served {
     let has_map = Arc::clone(&backend.has_map);
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.0.local_addr().unwrap();
-    let all = move |running| all_routes(backend, Security::default(), running);
+    let all = all_routes(backend, Security::default(), stopped.clone());
     let task = async move {
         listener
-            .serve_routes(
-                bounds(&options(), &Security::default()),
-                partitions,
-                all,
-                Box::pin(stopped),
-            )
+            .serve_routes(bounds(&options(), &Security::default()), partitions, all, stopped)
             .await;
         let _ = end.send(());
     };
@@ -299,10 +296,10 @@ fn locked(token: u64) -> Outcome {
 
 const PIPELINE: &str = "/kapu.v1.LockService/Pipeline";
 
-/// A port without a socket. It runs until the sender is dropped.
-fn port_of(double: Double) -> (Guarded, watch::Sender<()>) {
-    let (stop, running) = watch::channel(());
-    (all_routes(double, Security::default(), running), stop)
+/// A port without a socket. It runs until the guard is dropped.
+fn port_of(double: Double) -> (Guarded, DropGuard) {
+    let stop = CancellationToken::new();
+    (all_routes(double, Security::default(), stop.clone()), stop.drop_guard())
 }
 
 fn grpc_request(path: &str) -> http::request::Builder {

@@ -125,7 +125,7 @@ async fn requests_that_wait_for_a_lock_do_not_hold_up_others() {
     last(Ok(locked(7)));
     assert_eq!(line.reply().await, (limit - 1, Ok(locked(7))));
     // When the node stops, it does not wait for locks.
-    served.stop.send(()).unwrap();
+    drop(served.stop);
     assert!(line.replies.message().await.is_ok_and(|reply| reply.is_none()));
 }
 
@@ -229,13 +229,13 @@ async fn a_peer_gets_all_its_replies_in_one_round_of_the_scheduler() {
         )
     });
     let body = Body::new(Full::<Bytes>::from(Vec::from_iter(requests)));
-    let (backend, (_stop, running)) = (Arc::new(Double::unused()), watch::channel(()));
+    let backend = Arc::new(Double::unused());
     let port = Port::for_clients(
         backend.clone(),
         Security::default(),
         options(),
         &Semaphore::new(0).into(),
-        running,
+        CancellationToken::new(),
     );
     let port = port.for_peers(backend).guard(forwarded_routes());
     let response = send(&port, &ConnectionState::default(), PIPELINE, body).await;

@@ -42,7 +42,7 @@ async fn a_stopping_service_answers_what_is_in_flight_and_ends() {
     let mut line = open(&mut served.client().await).await;
     line.ask(1, "a");
     let (_, reply) = served.next().await;
-    served.stop.send(()).unwrap();
+    drop(served.stop);
     // The listener is closed when new connections are refused.
     while TcpStream::connect(served.address).await.is_ok() {
         tokio::task::yield_now().await;

@@ -245,7 +245,7 @@ impl Proxy {
         let (outcome, in_doubt) = self.wait_in_line(Acquire { info, ..wanted }, Duration::MAX).await?;
         let token = granted(&outcome)?.map(|(token, _)| token);
         match token {
-            Some(token) if in_doubt => place.undo_late_request(self.clone(), resource, token),
+            Some(token) if in_doubt => place.undo_late_request(resource, token),
             _ => place.forget(),
         }
         Ok(token)

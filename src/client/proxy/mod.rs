@@ -9,14 +9,17 @@ mod observe;
 mod waiting;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
 
 use super::Client;
 use crate::types::Identity;
 pub use leases::{LeaseId, LeaseStatus};
 pub use observe::{Holders, Observed};
+
+/// What a call reads if the node stops before the result is known.
+pub const STOPPING: &str = "this node is stopping; repeat the call at another node";
 
 /// Waits in lines and keeps leases for other clients. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -29,13 +32,12 @@ pub struct Proxy {
     places: Arc<Semaphore>,
     /// See [`crate::limits::CONNECTION_LEASE_REQUESTS_MAX`].
     lease_permits: Arc<Semaphore>,
-    /// Its sender is dropped when the node stops. `None` if the proxy is not told of a stop.
-    running: Option<watch::Receiver<()>>,
+    stop: CancellationToken,
 }
 
 impl Proxy {
     /// A proxy for `identity`, in a cluster with this number of partitions. All proxies of a node share `places`, and
-    /// those of a connection share `lease_permits`.
+    /// those of a connection share `lease_permits`. The node cancels `stop` when it stops.
     #[must_use]
     pub const fn new(
         client: Client,
@@ -43,6 +45,7 @@ impl Proxy {
         identity: Identity,
         places: Arc<Semaphore>,
         lease_permits: Arc<Semaphore>,
+        stop: CancellationToken,
     ) -> Self {
         Self {
             client,
@@ -50,33 +53,7 @@ impl Proxy {
             identity,
             places,
             lease_permits,
-            running: None,
-        }
-    }
-
-    /// The same proxy, for a node that drops the sender of `running` when it stops.
-    #[must_use]
-    pub fn with_stop(self, running: watch::Receiver<()>) -> Self {
-        let running = Some(running);
-        Self { running, ..self }
-    }
-
-    fn has_stopped(&self) -> bool {
-        self.running
-            .as_ref()
-            .is_some_and(|running| running.has_changed().is_err())
-    }
-
-    /// Sleeps for `time`, or until the node stops.
-    async fn sleep_until_stop(&self, time: Duration) {
-        let sleep = self.client.env().clock.sleep(time);
-        let Some(mut running) = self.running.clone() else {
-            return sleep.await;
-        };
-        tokio::select! {
-            biased;
-            _ = running.changed() => {}
-            () = sleep => {}
+            stop,
         }
     }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::Proxy;
-use crate::client::{Client, ClientError};
+use super::{Proxy, STOPPING};
+use crate::client::ClientError;
 use crate::error::Overloaded;
 use crate::limits;
 use crate::lock::{Acquire, Command, Outcome, Request};
@@ -29,7 +29,7 @@ const _: () = assert!(2 * limits::PEER_PING_INTERVAL.as_secs() + ATTEMPT_MAX.as_
 
 /// A place in a line. Dropping it sends the command that gives it up.
 pub(super) struct Place {
-    client: Client,
+    proxy: Proxy,
     give_up: Option<(Command, OwnedSemaphorePermit)>,
     lease: Duration,
 }
@@ -43,21 +43,26 @@ impl Place {
     /// The waiting has ended with the hold `token`, but a lost request may still arrive. If the hold is released before
     /// that, the request takes the lock again, and a session would keep it. So this gives up the place later, unless
     /// the hold still exists. A node that stops checks at once, because it waits for all places.
-    pub fn undo_late_request(mut self, proxy: Proxy, resource: Resource, token: FencingToken) {
+    pub fn undo_late_request(mut self, resource: Resource, token: FencingToken) {
         // Dropping the task must not end the hold.
-        let (client, give_up, lease) = (self.client.clone(), self.give_up.take(), self.lease);
+        let (proxy, give_up, lease) = (self.proxy.clone(), self.give_up.take(), self.lease);
         let later = async move {
             for _ in 0..GIVE_UP_MAX.as_secs() / LATE_MAX.as_secs() {
-                proxy.sleep_until_stop(LATE_MAX).await;
-                match client.holder(resource.as_str()).await {
+                let pause = proxy.client.env().clock.sleep(LATE_MAX);
+                proxy.stop.run_until_cancelled(pause).await;
+                match proxy.client.holder(resource.as_str()).await {
                     Ok(Some(holder)) if holder.fencing_token == token => return,
                     // Dropping a place sends its command.
-                    Ok(_) => return drop(Self { client, give_up, lease }),
+                    Ok(_) => return drop(Self { proxy, give_up, lease }),
                     Err(_) => {}
                 }
             }
         };
-        self.client.env().spawn.spawn("undo a late request", Box::pin(later));
+        self.proxy
+            .client
+            .env()
+            .spawn
+            .spawn("undo a late request", Box::pin(later));
     }
 }
 
@@ -69,7 +74,9 @@ impl Drop for Place {
                 let (command, _permit) = &give_up;
                 command.clone()
             };
-            self.client.finish_in_background(command, self.lease.min(GIVE_UP_MAX));
+            self.proxy
+                .client
+                .finish_in_background(command, self.lease.min(GIVE_UP_MAX));
         }
     }
 }
@@ -81,14 +88,9 @@ impl Proxy {
     ///
     /// # Errors
     /// [`ClientError`] if a limit is reached, or if the cluster does not reply. `wanted` may hold the lock all the
-    /// same. If `stop` completes, this returns its error and keeps the place, for a call at another node. A place
+    /// same. If the node stops, this fails and keeps the place, for a call at another node. A place
     /// without a session also stays if the cluster does not reply during the wait.
-    pub async fn wait_for_turn(
-        &self,
-        wanted: &Acquire,
-        time: Duration,
-        stop: impl Future<Output = ClientError>,
-    ) -> Result<(), ClientError> {
+    pub async fn wait_for_turn(&self, wanted: &Acquire, time: Duration) -> Result<(), ClientError> {
         let ttl_ms = wanted.ttl_ms.clamp(PLACE_MS_MIN, limits::KEPT_PLACE_TTL_MS_MAX);
         let place = self.place(wanted.leave(), Duration::from_millis(ttl_ms))?;
         // All attempts must expire before the `Leave` below times out. Otherwise a delayed one could take the lock
@@ -108,7 +110,7 @@ impl Proxy {
         // An early return gives up the place.
         let result = tokio::select! {
             biased;
-            error = stop => Err(error),
+            () = self.stop.cancelled() => Err(ClientError::Unknown { last: STOPPING.to_owned() }),
             // After a stall of this node, `waiting` has a timeout error. So the end of the wait comes first.
             () = self.client.env().clock.sleep(time) => {
                 self.client.request(Request::Command(wanted.leave())).await?;
@@ -136,7 +138,7 @@ impl Proxy {
     /// Counts a place that ends by itself after `lease`.
     pub(super) fn place(&self, give_up: Command, lease: Duration) -> Result<Place, ClientError> {
         Ok(Place {
-            client: self.client.clone(),
+            proxy: self.clone(),
             give_up: Some((give_up, self.place_permit()?)),
             lease,
         })
@@ -146,8 +148,8 @@ impl Proxy {
     pub(super) fn place_permit(&self) -> Result<OwnedSemaphorePermit, ClientError> {
         let full = |_| {
             // A node that stops takes all permits.
-            if self.has_stopped() {
-                return ClientError::NotNow("this node is stopping; call another node".to_owned());
+            if self.stop.is_cancelled() {
+                return ClientError::NotNow(STOPPING.to_owned());
             }
             let (what, limit) = ("the number of clients that wait at this node", limits::PLACES_KEPT_MAX);
             ClientError::NotNow(Overloaded { what, limit }.to_string())

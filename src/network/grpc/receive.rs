@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::codec::Streaming;
 use tonic::codegen::Service;
@@ -49,7 +49,7 @@ impl Drop for Stream {
 #[derive(Clone)]
 pub(super) struct FrameService {
     pub handler: Arc<dyn FrameHandler>,
-    pub stopped: watch::Receiver<()>,
+    pub stopped: CancellationToken,
 }
 
 /// Everything that the peer port serves.
@@ -130,8 +130,8 @@ impl ClientStreamingService<Bytes> for FrameService {
 }
 
 impl FrameService {
-    async fn receive(mut self, frames: impl futures_util::Stream<Item = Result<Bytes, String>>) -> Ending {
-        let mut frames = pin!(frames.take_until(self.stopped.changed()));
+    async fn receive(self, frames: impl futures_util::Stream<Item = Result<Bytes, String>>) -> Ending {
+        let mut frames = pin!(frames.take_until(self.stopped.cancelled()));
         let mut stream = Stream {
             handler: self.handler,
             first: None,
