@@ -2,10 +2,11 @@
 //! Only their owner can read keys and tokens.
 
 use std::fs::Permissions;
-use std::io::{self, Write as _};
+use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use rustix::fs::{Access, access};
 use tempfile::{Builder, NamedTempFile};
 
 use crate::cli::exit::Failure;
@@ -19,6 +20,7 @@ const FOLDER: u32 = 0o777;
 const OWNER_OF_FOLDER: u32 = 0o700;
 /// Lets an operator recognize the drafts of a killed command. They may contain keys.
 const DRAFT_PREFIX: &str = ".unfinished-kapu-";
+const NO_FOLDER: &str = "a part of this path is a file, or a link without a target. Name another folder";
 
 /// Creates or replaces a file, and its folder. It is secret if its name ends with `.key`.
 pub fn replace(path: &Path, text: &str) -> Result<(), FileError> {
@@ -67,10 +69,19 @@ pub fn create_certs_folder(folder: &Path, fill: impl FnOnce(&Path) -> Result<(),
     if std::env::current_dir().is_ok_and(|current| current == target) {
         return Err(refuse("it is the working directory").into());
     }
-    // An empty folder may be a mount point, or in a parent that this user cannot change.
-    let failed = |error: io::Error| match target.is_dir() {
-        true => refuse(&format!("it cannot be replaced: {}", error.kind())),
-        false => FileError::new(folder, error),
+    let failed = |error: io::Error| match error.kind() {
+        ErrorKind::DirectoryNotEmpty => FileError::new(
+            folder,
+            "another program has just written into it; this command has changed nothing",
+        ),
+        // An empty folder may be a mount point, or in a parent that this user cannot change.
+        kind @ (ErrorKind::ResourceBusy | ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem)
+            if access(&target, Access::WRITE_OK).is_ok() =>
+        {
+            refuse(&format!("it cannot be replaced: {kind}"))
+        }
+        ErrorKind::AlreadyExists => FileError::new(folder, NO_FOLDER),
+        _ => FileError::new(folder, error),
     };
     let draft = parent_of(&target)
         .and_then(|parent| draft_builder(mode).tempdir_in(parent))
@@ -84,8 +95,10 @@ pub fn create_certs_folder(folder: &Path, fill: impl FnOnce(&Path) -> Result<(),
 /// must not add permissions: another user may have created that folder.
 fn new_mode(folder: &Path) -> io::Result<u32> {
     match folder.metadata() {
-        Ok(old) => Ok(old.permissions().mode() & FOLDER | OWNER_OF_FOLDER),
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Ok(old) if old.is_dir() => Ok(old.permissions().mode() & FOLDER | OWNER_OF_FOLDER),
+        Ok(_) => Err(io::Error::other(NO_FOLDER)),
+        Err(error) if error.kind() == ErrorKind::NotADirectory => Err(io::Error::other(NO_FOLDER)),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         // With a slash at the end, `is_symlink` would follow the link.
         Err(_) if folder.components().as_path().is_symlink() => Err(io::Error::other(
             "it is a link, and its target does not exist. Create the target, or name another folder",
@@ -136,5 +149,29 @@ mod tests {
         replace_together(&[(&key, "new"), (&impossible, "new")]).unwrap_err();
         assert_eq!(std::fs::read_to_string(&key).unwrap(), "old");
         assert_eq!(folder.path().read_dir().unwrap().count(), 1);
+    }
+
+    /// Symptom: the slower of two commands got the advice to create a second CA inside the first.
+    #[test]
+    fn a_folder_that_is_filled_in_the_meantime_is_kept() {
+        let parent = tempfile::tempdir().unwrap();
+        let folder = parent.path().join("certs");
+        let other_command = |_: &Path| Ok(replace(&folder.join("ca.key"), "other")?);
+        let said = create_certs_folder(&folder, other_command).unwrap_err().message;
+        assert!(said.contains("another program") && !said.contains("such as"), "{said}");
+        assert_eq!(std::fs::read_to_string(folder.join("ca.key")).unwrap(), "other");
+        assert_eq!(parent.path().read_dir().unwrap().count(), 1);
+    }
+
+    /// Symptoms: "Not a directory", and "File exists".
+    #[test]
+    fn a_path_that_cannot_be_a_folder_is_explained() {
+        let parent = tempfile::tempdir().unwrap();
+        replace(&parent.path().join("file"), "").unwrap();
+        std::os::unix::fs::symlink("missing", parent.path().join("link")).unwrap();
+        for path in ["file", "file/", "file/certs", "link/certs"] {
+            let failure = create_certs_folder(&parent.path().join(path), |_| Ok(())).unwrap_err();
+            assert!(failure.message.contains("Name another folder"), "{}", failure.message);
+        }
     }
 }
