@@ -1,7 +1,7 @@
 //! `kapu serve`: runs one node in this process until SIGINT or SIGTERM.
 //!
-//! The exit code is 0 after a signal, 1 if the node could not start, 74 if it failed while running, and 78 if it needs
-//! an operator: then a service manager must not restart it.
+//! The exit code is 0 after a signal, 1 if the node could not start, 74 if it failed while it ran or stopped, and 78
+//! if it needs an operator: then a service manager must not restart it.
 
 mod data_dir;
 mod discover;
@@ -14,8 +14,10 @@ mod watchdog;
 use std::io::Read;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::sync::{oneshot, watch};
 
 use crate::cli::exit::{Exit, Failure};
@@ -155,9 +157,11 @@ async fn serve(config: ServeConfig, mut signals: Signals, with_parent: bool) -> 
         Box::pin(data_dir::watch(&config.data_dir, warnings.clone())),
     );
     let rivals = rivals::watch(node.handle(), &config.data_dir, credentials.clone(), &warnings);
+    // This yields the failure only once.
+    let mut failed = pin!(node.failed().fuse());
     let result = tokio::select! {
         biased;
-        failure = node.failed() => ended(failure),
+        failure = &mut failed => ended(failure),
         failure = rivals => Err(failure),
         never = start::settle(&node, &config, &credentials) => match never {},
         _ = signals.next() => Ok(Exit::Yes),
@@ -172,7 +176,8 @@ async fn serve(config: ServeConfig, mut signals: Signals, with_parent: bool) -> 
         )),
         () = clients.stop_with(node) => tracing::info!("this node has stopped"),
     }
-    result
+    // The node can also fail during the stop.
+    result.and_then(|exit| failed.now_or_never().map_or(Ok(exit), ended))
 }
 
 /// Prints a hint if other nodes connect to a different address than this node listens on. This is correct only if

@@ -38,6 +38,36 @@ async fn a_node_on_a_full_disk_stops_with_code_74_and_nothing_acknowledged_is_lo
     ledger.check(&cluster.client().await).await;
 }
 
+/// Symptom: the node logged the error, but exited with 0, so no service manager reported it.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_write_that_fails_during_a_stop_gives_code_74() {
+    use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
+
+    let mut cluster = Cluster::start(3).await;
+    let name = kapu::types::Resource::new("a").unwrap();
+    // With this shell, a write beyond the limit below fails, and does not kill the node.
+    for node in cluster.ids() {
+        assert_eq!(cluster.terminate(node).await, Some(0));
+        cluster.start_with_small_disk(node, u32::MAX);
+    }
+    cluster.ready().await;
+    let leader = cluster.leader_of(&name).await;
+
+    // The hand-over makes the leader write its vote.
+    cluster.signal(leader, Signal::STOP);
+    let (current, maximum) = (Some(0), Some(0));
+    prlimit(
+        Pid::from_raw(cluster.pid(leader)),
+        Resource::Fsize,
+        Rlimit { current, maximum },
+    )
+    .unwrap();
+    cluster.signal(leader, Signal::TERM);
+    cluster.signal(leader, Signal::CONT);
+    assert_eq!(cluster.exit(leader).await, Some(74), "{}", cluster.log(leader));
+}
+
 /// Symptom: a node on a disk that hung logged nothing at its start, and only SIGKILL ended it.
 #[tokio::test]
 async fn a_start_that_hangs_says_so_and_ends_after_a_signal() {
