@@ -5,6 +5,7 @@
 //! paused does not conclude that the others are lost.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ pub struct Directory {
     own: NodeId,
     state: Mutex<State>,
     slow_disks: Mutex<SlowDisks>,
+    has_begun_to_stop: AtomicBool,
     /// By partition, so that a new leader wakes only the requests for that partition.
     new_leaders: Vec<watch::Sender<()>>,
     election_ticks: u64,
@@ -76,6 +78,7 @@ impl Directory {
             own: config.node_id,
             state: state.into(),
             slow_disks: SlowDisks::new(config.node_id).into(),
+            has_begun_to_stop: false.into(),
             new_leaders: (0..=config.partitions).map(|_| watch::Sender::new(())).collect(),
             election_ticks: config.election_ticks.into(),
             tick: config.tick,
@@ -116,6 +119,15 @@ impl Directory {
 
     pub fn slow_disks(&self) -> MutexGuard<'_, SlowDisks> {
         self.slow_disks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records that this node stops. It still accepts requests until it has handed over its partitions.
+    pub fn begin_stop(&self) {
+        self.has_begun_to_stop.store(true, Ordering::Relaxed);
+    }
+
+    pub fn has_begun_to_stop(&self) -> bool {
+        self.has_begun_to_stop.load(Ordering::Relaxed)
     }
 
     /// Records a heartbeat. For one of this node, `is_impaired` must say only whether the disk hangs.

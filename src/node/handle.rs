@@ -4,7 +4,6 @@
 //! status in [`super::view`].
 
 use std::any::Any;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -51,8 +50,6 @@ pub(super) struct Inner {
     pub partitions: Vec<PartitionView>,
     pub feed: Feed,
     pub failure: FailureCell,
-    /// After this, the node still accepts requests until it has handed over its partitions.
-    pub has_begun_to_stop: AtomicBool,
     pub backups: Backups,
     /// Held from the check of a removal or a drain until it is in the map, so that two cannot count on each other.
     pub emptying: tokio::sync::Mutex<()>,

@@ -111,7 +111,6 @@ mod start;
 mod ticker;
 mod view;
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -259,7 +258,7 @@ impl Node {
     /// Like [`Self::stop`], but closes only after `last_requests` has completed too. Until then, the node votes, learns
     /// of new leaders, and serves the partitions of which it is the only voter. A node that has failed does not wait.
     pub fn stop_after(self, last_requests: impl Future<Output = ()>) -> impl Future<Output = ()> {
-        self.handle.0.has_begun_to_stop.store(true, Ordering::Relaxed);
+        self.handle.0.directory.begin_stop();
         self.hand_over_and_close(last_requests)
     }
 

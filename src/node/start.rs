@@ -104,7 +104,6 @@ impl NodeBuilder {
             emptying: tokio::sync::Mutex::default(),
             directory: Arc::clone(&exchange.directory),
             state_writes,
-            has_begun_to_stop: false.into(),
             config,
             clock: Arc::clone(&env.clock),
             mailboxes,

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use crate::config::NodeConfig;
 use crate::error::NotLeader;
@@ -102,7 +101,7 @@ impl NodeHandle {
     /// Whether the node has begun to stop, or has failed.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
-        self.0.has_begun_to_stop.load(Ordering::Relaxed) || self.0.failure.is_closed()
+        self.0.directory.has_begun_to_stop() || self.0.failure.is_closed()
     }
 
     /// This node's id, peer address and priority.

@@ -204,8 +204,8 @@ pub enum Body {
 /// The heartbeats of many partitions, and the replies to such heartbeats.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeHeartbeat {
-    /// Whether the sender cannot store entries, or gets no heartbeats of the receiver. It then counts as down for
-    /// placements.
+    /// Whether the sender cannot store entries, is stopping, or gets no heartbeats of the receiver. It then counts as
+    /// down for placements.
     pub is_impaired: bool,
     /// The partitions that the sender leads, also those of which the receiver has no replica.
     pub led: Arc<[Leadership]>,

@@ -4,6 +4,7 @@ mod disk;
 mod forwarding;
 mod limits;
 mod slow_disk;
+mod stopping;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
