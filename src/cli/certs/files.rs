@@ -54,7 +54,7 @@ pub fn create_secret(path: &Path, text: &str) -> Result<(), FileError> {
 pub fn create_certs_folder(folder: &Path, fill: impl FnOnce(&Path) -> Result<(), Failure>) -> Result<(), Failure> {
     // This comes first: the system may forbid a link of another user, but `canonicalize` does not check that.
     let mode = new_mode(folder).map_err(at(folder))?;
-    let target = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
+    let target = folder.canonicalize().unwrap_or_else(|_| folder.components().collect());
     let refuse = |reason: &str| {
         let inside = folder.join("certs");
         FileError::new(
@@ -62,32 +62,41 @@ pub fn create_certs_folder(folder: &Path, fill: impl FnOnce(&Path) -> Result<(),
             format!("{reason}. Name a new folder, such as {}", inside.display()),
         )
     };
-    if target.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
-        return Err(refuse("it is not empty").into());
+    match target.read_dir().map(|mut entries| entries.next()) {
+        Ok(Some(_)) => return Err(refuse("it is not empty").into()),
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(FileError::new(folder, error).into()),
+        _ => {}
     }
     // The rename would leave the shell in a deleted directory.
     if std::env::current_dir().is_ok_and(|current| current == target) {
         return Err(refuse("it is the working directory").into());
     }
-    let failed = |error: io::Error| match error.kind() {
-        ErrorKind::DirectoryNotEmpty => FileError::new(
-            folder,
-            "another program has just written into it; this command has changed nothing",
-        ),
+    // The text of the error would name the draft.
+    let failed = |kind: ErrorKind| match kind {
         // An empty folder may be a mount point, or in a parent that this user cannot change.
-        kind @ (ErrorKind::ResourceBusy | ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem)
+        // The advice to use a folder inside it helps only if this user can write there.
+        ErrorKind::ResourceBusy | ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem
             if access(&target, Access::WRITE_OK).is_ok() =>
         {
             refuse(&format!("it cannot be replaced: {kind}"))
         }
-        ErrorKind::AlreadyExists => FileError::new(folder, NO_FOLDER),
-        _ => FileError::new(folder, error),
+        _ => FileError::new(folder, format!("cannot create it: {kind}. Name another folder")),
     };
     let draft = parent_of(&target)
         .and_then(|parent| draft_builder(mode).tempdir_in(parent))
-        .map_err(failed)?;
+        .map_err(|error| match error.kind() {
+            ErrorKind::AlreadyExists => FileError::new(folder, NO_FOLDER),
+            kind => failed(kind),
+        })?;
     fill(draft.path())?;
-    std::fs::rename(&draft, &target).map_err(failed)?;
+    std::fs::rename(&draft, &target).map_err(|error| match error.kind() {
+        // File systems differ in which of these they return.
+        ErrorKind::DirectoryNotEmpty | ErrorKind::AlreadyExists => FileError::new(
+            folder,
+            "it is not empty, so no certificate was created; another program may have just written into it",
+        ),
+        kind => failed(kind),
+    })?;
     Ok(sync_name(&target)?)
 }
 
