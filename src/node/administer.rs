@@ -204,7 +204,7 @@ fn check_live_nodes(map: &ClusterMap, node: NodeId, needed: usize, directory: &D
         return Err(AdminError::NotNow(format!("node {new} has not sent a heartbeat yet")));
     }
     Err(AdminError::Refused(format!(
-        "the replicas of node {node} need {needed} other nodes, but node {} is down, has a hung disk, or cannot receive. \
+        "the replicas of node {node} need {needed} other nodes, but node {} is down or stopping, has a hung disk, or cannot receive. \
          Start or repair the missing nodes, or remove them first",
         list_nodes(&dead)
     )))

@@ -26,6 +26,7 @@ pub struct Directory {
     own: NodeId,
     state: Mutex<State>,
     slow_disks: Mutex<SlowDisks>,
+    /// Unlike the rest, this is no hint. It is here because the heartbeats of this node say it.
     has_begun_to_stop: AtomicBool,
     /// By partition, so that a new leader wakes only the requests for that partition.
     new_leaders: Vec<watch::Sender<()>>,
@@ -122,7 +123,7 @@ impl Directory {
     }
 
     /// Records that this node stops. It still accepts requests until it has handed over its partitions.
-    pub fn begin_stop(&self) {
+    pub fn record_stop(&self) {
         self.has_begun_to_stop.store(true, Ordering::Relaxed);
     }
 

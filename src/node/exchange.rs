@@ -137,10 +137,10 @@ impl Outbound for Exchange {
         let disk = self.directory.slow_disks().own();
         let moved = self.roster.next_moved(|node| self.directory.hears(node));
         // A node that stops starts no election, so a transfer to it would only pause the partition.
-        let must_not_lead = disk_hangs || self.directory.has_begun_to_stop();
+        let is_impaired = disk_hangs || self.directory.has_begun_to_stop();
         let message = |to| {
             let heartbeat = NodeHeartbeat {
-                is_impaired: must_not_lead || !self.directory.hears(to),
+                is_impaired: is_impaired || !self.directory.hears(to),
                 led: Arc::clone(&led),
                 followed: followed.remove(&to).unwrap_or_default(),
                 moved: moved.clone(),

@@ -258,7 +258,7 @@ impl Node {
     /// Like [`Self::stop`], but closes only after `last_requests` has completed too. Until then, the node votes, learns
     /// of new leaders, and serves the partitions of which it is the only voter. A node that has failed does not wait.
     pub fn stop_after(self, last_requests: impl Future<Output = ()>) -> impl Future<Output = ()> {
-        self.handle.0.directory.begin_stop();
+        self.handle.0.directory.record_stop();
         self.hand_over_and_close(last_requests)
     }
 
@@ -268,7 +268,7 @@ impl Node {
             if partitions > 0 {
                 tracing::warn!(
                     partitions,
-                    "partitions may have no majority without this node, and then grant no locks: other voters are down or have a hung disk. `kapu status` shows which"
+                    "partitions may have no majority without this node, and then grant no locks: other voters are down, are stopping, or have a hung disk. `kapu status` shows which"
                 );
             }
             let timeout = self.handle.0.config.hand_over_timeout();

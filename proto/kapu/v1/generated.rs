@@ -3571,7 +3571,7 @@ pub struct NodeHeartbeat {
     /// Two numbers for each partition in which the sender follows the receiver: partition and term.
     #[prost(uint64, repeated, tag = "2")]
     pub followed: ::prost::alloc::vec::Vec<u64>,
-    /// Whether the disk of the sender hangs, or the sender is stopping or gets no heartbeats of the receiver.
+    /// Whether the sender has a hung disk, is stopping, or gets no heartbeats from the receiver.
     #[prost(bool, tag = "3")]
     pub is_impaired: bool,
     /// A node that has sent another peer address to the sender than the one in the cluster map. Usually there is none.

@@ -88,7 +88,9 @@ impl Core {
                 Some(to)
             }
             Some(to) if !self.raft.membership().has_vote(to) => return reply(Err(AdminRefusal::NoVoter(to))),
-            Some(to) if self.raft.live_follower(to).is_none() => return reply(Err(AdminRefusal::NotLive(to))),
+            Some(to) if self.raft.live_follower(to).is_none() || self.raft.is_impaired(to) => {
+                return reply(Err(AdminRefusal::NotLive(to)));
+            }
             to => self.raft.transfer_leader_as_asked(to),
         };
         reply(to.ok_or(AdminRefusal::NoSuccessor));

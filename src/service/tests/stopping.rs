@@ -1,6 +1,7 @@
 //! A node that takes a long time to stop.
 
 use super::*;
+use crate::admin::AdminRequest;
 use crate::clock::paused;
 use crate::limits::HAND_OVER_TIMEOUT_MAX;
 
@@ -24,18 +25,19 @@ async fn no_leader_gives_a_partition_back_to_a_node_that_stops() {
     let stopping = nodes.remove(&preferred).unwrap();
     let leader = || nodes.values().next().unwrap().handle().leader(PartitionId(0));
 
-    let requests = async {
-        let (next, end) = (&nodes[&leader().unwrap()], clock.now() + HAND_OVER_TIMEOUT_MAX);
+    let after_hand_over = async {
+        clock.sleep(10 * STEP).await;
+        let (next, end) = (nodes[&leader().unwrap()].handle(), clock.now() + HAND_OVER_TIMEOUT_MAX);
+        let transfer = next.administer(AdminRequest::TransferLeader(PartitionId(0), Some(preferred)));
+        let refusal = transfer.await.unwrap_err().to_string();
+        assert!(refusal.contains("stopping"), "{refusal}");
+
+        let locks = LockHandle::new(next.clone());
         while clock.now() < end {
-            let locks = LockHandle::new(next.handle());
             let (before, outcome) = (clock.now(), locks.request(try_lock("a")).await);
             assert!(outcome.is_ok() && clock.now() - before < STEP, "{outcome:?}");
             clock.sleep(STEP).await;
         }
-    };
-    let after_hand_over = async {
-        clock.sleep(10 * STEP).await;
-        requests.await;
     };
     stopping.stop_after(after_hand_over).await;
 
