@@ -51,7 +51,7 @@ use tonic::Status;
 use tonic::service::Routes;
 
 use crate::client::{Caller, GrpcCaller};
-use crate::clock::{BoxFuture, Clock};
+use crate::clock::Clock;
 use crate::env::{NetworkError, Spawn};
 use crate::limits;
 use crate::network::GrpcNetwork;
@@ -104,8 +104,8 @@ impl Listener {
         server::bind(address).await.map(Self)
     }
 
-    /// Serves clients, and the requests that other nodes forward through `network`, until `stop` completes. After that,
-    /// no more requests are read, those in progress are answered, and the connections are closed, all within two
+    /// Serves clients, and the requests that other nodes forward through `network`, until `stop` is cancelled. After
+    /// that, no more requests are read, those in progress are answered, and the connections are closed, all within two
     /// seconds. This port has the same [`Security`] as `network`.
     ///
     /// At the stop, waiters of etcd get up to three seconds to leave their lines. Then `waiters_left` is notified. They
@@ -115,7 +115,7 @@ impl Listener {
         node: LockHandle,
         network: GrpcNetwork,
         options: Options,
-        stop: BoxFuture<'static, ()>,
+        stop: CancellationToken,
         waiters_left: oneshot::Sender<()>,
     ) {
         let (clock, spawn) = (Arc::clone(&options.clock), Arc::clone(&options.spawn));
@@ -128,18 +128,17 @@ impl Listener {
         let forwarder = Forwarder::new(node.clone(), peers.clone(), clock.clone(), spawn);
         let places = Arc::new(Semaphore::new(limits::PLACES_KEPT_MAX));
         let (bounds, partitions) = (bounds(&options, security), node.partitions());
-        let (routes, stopped) = (routes(&options), CancellationToken::new());
-        let port = Port::for_clients(Arc::new(forwarder), security.clone(), options, &places, stopped.clone());
+        let routes = routes(&options);
+        let port = Port::for_clients(Arc::new(forwarder), security.clone(), options, &places, stop.clone());
         peers.on_forced_release(Arc::<Pipelines>::downgrade(&port.pipelines));
         network.serve_forwarded(Arc::new(port.for_peers(Arc::new(node)).guard(forwarded_routes())));
-        let serving = self.serve_routes(bounds, partitions, port.guard(routes), stopped.clone());
-        let stopping = async {
-            stop.await;
-            stopped.cancel();
+        let serving = self.serve_routes(bounds, partitions, port.guard(routes), stop.clone());
+        let leaving = async {
+            stop.cancelled().await;
             wait_until_waiters_left(&places, &*clock).await;
             let _ = waiters_left.send(());
         };
-        tokio::join!(stopping, serving);
+        tokio::join!(serving, leaving);
     }
 
     async fn serve_routes(self, bounds: Bounds, partitions: u32, routes: Guarded, stop: CancellationToken) {

@@ -139,7 +139,8 @@ impl Port {
 
     /// Completes when the node stops.
     pub fn stopped(&self) -> impl Future<Output = ()> + use<> {
-        self.stop.clone().cancelled_owned()
+        // Each poll locks the token. With a child, the streams do not share that lock.
+        self.stop.child_token().cancelled_owned()
     }
 
     pub fn readiness(&self) -> &Readiness {

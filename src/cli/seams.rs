@@ -8,6 +8,7 @@ use rand::TryRng;
 use rand::rngs::SysRng;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::{oneshot, watch};
+use tokio_util::sync::CancellationToken;
 
 use crate::api;
 use crate::cli::exit::{Exit, Failure};
@@ -96,7 +97,7 @@ pub async fn serve_clients(
     node: LockHandle,
     network: GrpcNetwork,
     findings: watch::Receiver<Findings>,
-    stop: BoxFuture<'static, ()>,
+    stop: CancellationToken,
     waiters_left: oneshot::Sender<()>,
 ) -> Result<BoxFuture<'static, ()>, Failure> {
     let options = api::Options {

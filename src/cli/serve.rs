@@ -1,7 +1,7 @@
 //! `kapu serve`: runs one node in this process until SIGINT or SIGTERM.
 //!
-//! The exit code is 0 after a signal, 1 if the node could not start, 74 if it failed while it ran or stopped, and 78
-//! if it needs an operator: then a service manager must not restart it.
+//! The exit code is 0 after a signal, and 1 if the node could not start. It is 74 if the node failed later, even during
+//! the stop, and 78 if it needs an operator: then a service manager must not restart it.
 
 mod data_dir;
 mod discover;
@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use tokio::sync::{oneshot, watch};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{note, print};
@@ -157,7 +158,7 @@ async fn serve(config: ServeConfig, mut signals: Signals, with_parent: bool) -> 
         Box::pin(data_dir::watch(&config.data_dir, warnings.clone())),
     );
     let rivals = rivals::watch(node.handle(), &config.data_dir, credentials.clone(), &warnings);
-    // This yields the failure only once.
+    // Fused, because it is polled again after the stop, also if it has completed here.
     let mut failed = pin!(node.failed().fuse());
     let result = tokio::select! {
         biased;
@@ -176,8 +177,9 @@ async fn serve(config: ServeConfig, mut signals: Signals, with_parent: bool) -> 
         )),
         () = clients.stop_with(node) => tracing::info!("this node has stopped"),
     }
+    let exit = result?;
     // The node can also fail during the stop.
-    result.and_then(|exit| failed.now_or_never().map_or(Ok(exit), ended))
+    failed.now_or_never().map_or(Ok(exit), ended)
 }
 
 /// Prints a hint if other nodes connect to a different address than this node listens on. This is correct only if
@@ -296,7 +298,7 @@ fn ended(failure: NodeFailure) -> Result<Exit, Failure> {
 
 /// The client listener, and a way to stop it.
 struct Clients {
-    stop: oneshot::Sender<()>,
+    stop: DropGuard,
     waiters_left: oneshot::Receiver<()>,
     stopped: oneshot::Receiver<()>,
 }
@@ -308,22 +310,18 @@ impl Clients {
         network: GrpcNetwork,
         findings: watch::Receiver<Findings>,
     ) -> Result<Self, Failure> {
-        let (stop, stopping) = oneshot::channel();
+        let stop = CancellationToken::new();
         let (notify_left, waiters_left) = oneshot::channel();
         let (notify, stopped) = oneshot::channel();
-        let until = async move {
-            // The sender is dropped only after the signal, or at the end of the process.
-            let _ = stopping.await;
-        };
         let node = LockHandle::new(node.handle());
-        let serving = seams::serve_clients(config, node, network, findings, Box::pin(until), notify_left).await?;
+        let serving = seams::serve_clients(config, node, network, findings, stop.clone(), notify_left).await?;
         let serving = async move {
             serving.await;
             let _ = notify.send(());
         };
         TokioSpawn.spawn("clients", Box::pin(serving));
         Ok(Self {
-            stop,
+            stop: stop.drop_guard(),
             waiters_left,
             stopped,
         })
@@ -332,7 +330,7 @@ impl Clients {
     /// Stops the listener and `node` at the same time. The node closes after the waiters of etcd have left their lines.
     async fn stop_with(self, node: Node) {
         let stopping = node.stop_after(async { self.waiters_left.await.unwrap_or_default() });
-        let _ = self.stop.send(());
+        drop(self.stop);
         stopping.await;
         let _ = self.stopped.await;
     }

@@ -171,7 +171,7 @@ pub(crate) async fn serve(
     let stopped = CancellationToken::new();
     let frames = FrameService {
         handler,
-        stopped: stopped.clone(),
+        stop: stopped.clone(),
     };
     let serving = server::serve(
         settings,

@@ -46,7 +46,7 @@ async fn a_write_that_fails_during_a_stop_gives_code_74() {
 
     let mut cluster = Cluster::start(3).await;
     let name = kapu::types::Resource::new("a").unwrap();
-    // With this shell, a write beyond the limit below fails, and does not kill the node.
+    // After this restart, a write beyond the size limit fails, and does not kill the node. The limit is set below.
     for node in cluster.ids() {
         assert_eq!(cluster.terminate(node).await, Some(0));
         cluster.start_with_small_disk(node, u32::MAX);

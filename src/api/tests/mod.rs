@@ -22,15 +22,15 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnboundedReceiverStream;
+use tokio_util::sync::DropGuard;
 use tonic::body::Body;
 use tonic::transport::Channel;
 use tonic::{Code, Streaming};
 use tower::ServiceExt as _;
 
-use tokio_util::sync::DropGuard;
-
 use super::*;
 use crate::admin::{AdminReply, AdminRequest, RemovalStep};
+use crate::clock::BoxFuture;
 use crate::clock::paused;
 use crate::env::TokioSpawn;
 use crate::error::{AdminError, LeaderHint, NotLeader, RequestError};

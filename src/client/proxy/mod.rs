@@ -18,7 +18,7 @@ use crate::types::Identity;
 pub use leases::{LeaseId, LeaseStatus};
 pub use observe::{Holders, Observed};
 
-/// What a call reads if the node stops before the result is known.
+/// The message for a call that a stopping node ends or refuses.
 pub const STOPPING: &str = "this node is stopping; repeat the call at another node";
 
 /// Waits in lines and keeps leases for other clients. Cheap to clone.

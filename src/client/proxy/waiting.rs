@@ -58,11 +58,8 @@ impl Place {
                 }
             }
         };
-        self.proxy
-            .client
-            .env()
-            .spawn
-            .spawn("undo a late request", Box::pin(later));
+        let spawn = &self.proxy.client.env().spawn;
+        spawn.spawn("undo a late request", Box::pin(later));
     }
 }
 

@@ -45,11 +45,11 @@ impl Drop for Stream {
     }
 }
 
-/// Passes frames on until the sender, the handler or `stopped` ends the stream.
+/// Passes frames on until the sender, the handler or `stop` ends the stream.
 #[derive(Clone)]
 pub(super) struct FrameService {
     pub handler: Arc<dyn FrameHandler>,
-    pub stopped: CancellationToken,
+    pub stop: CancellationToken,
 }
 
 /// Everything that the peer port serves.
@@ -131,7 +131,7 @@ impl ClientStreamingService<Bytes> for FrameService {
 
 impl FrameService {
     async fn receive(self, frames: impl futures_util::Stream<Item = Result<Bytes, String>>) -> Ending {
-        let mut frames = pin!(frames.take_until(self.stopped.cancelled()));
+        let mut frames = pin!(frames.take_until(self.stop.cancelled()));
         let mut stream = Stream {
             handler: self.handler,
             first: None,
