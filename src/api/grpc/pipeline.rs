@@ -1,6 +1,6 @@
 //! One pipeline stream: each reply is sent as soon as its outcome is known, in any order.
 //!
-//! The reply stream reads the requests itself whenever the transport polls it, so a pipeline needs no task, lock or
+//! The reply stream reads the requests itself when the transport polls it, so a pipeline needs no task, lock or
 //! wake-up of its own; only forwarded requests need a task. A request is in progress from when it is read until its
 //! reply was given to the transport. At the limit no more requests are read, and HTTP/2 flow control slows the client
 //! down. Requests are not cancelled: if the client disconnects, they may still take effect. But forwarded requests that
@@ -33,6 +33,10 @@ use crate::types::{ClusterId, Term};
 use crate::wire::{REQUESTS_READ_TRAILER, decode_request, encode_reply, memory_of_reply, pb, timeout_of};
 use pb::pipeline_request::Operation;
 
+/// While replies are ready, requests are read only after this many of them. A read that finds nothing costs about as
+/// much as a reply.
+const REPLIES_PER_READ: u64 = 16;
+
 /// The replies of one pipeline.
 ///
 /// - The stream ends when the requests have ended and all have a reply. If the node stops or the stream is broken, it
@@ -43,6 +47,7 @@ pub(super) struct Pipeline {
     requests: Option<Streaming<pb::PipelineRequest>>,
     /// Includes invalid and refused requests, because the forwarder counts all that it sends.
     requests_read: u64,
+    replies_sent: u64,
     stop: BoxFuture<'static, ()>,
     open: Open,
     is_stopped: bool,
@@ -127,6 +132,7 @@ impl Pipeline {
         Self {
             requests: Some(requests),
             requests_read: 0,
+            replies_sent: 0,
             stop: Box::pin(entrance.stopped()),
             peer_since: entrance.is_peer().then(|| SystemClock.now_with_suspend()),
             entrance,
@@ -263,10 +269,13 @@ impl Stream for Pipeline {
     type Item = Result<pb::PipelineReply, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.read_requests(context);
+        if self.ready.is_empty() || self.replies_sent.is_multiple_of(REPLIES_PER_READ) {
+            self.read_requests(context);
+        }
         if let Poll::Ready(Some(QueuedReply { mut reply, kind, .. })) = self.poll_reply(context) {
             reply.stream_time_ms = self.stream_time_ms();
             self.open.remove(kind);
+            self.replies_sent += 1;
             return Poll::Ready(Some(Ok(reply)));
         }
         if let Poll::Ready(Some(notice)) = self.notices.queue.poll_recv(context) {

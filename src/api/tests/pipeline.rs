@@ -217,18 +217,11 @@ async fn a_cluster_that_was_taken_without_the_map_is_checked_again() {
 #[tokio::test]
 async fn a_peer_gets_all_its_replies_in_one_round_of_the_scheduler() {
     const COUNT: u64 = 500;
-    let framed = |message: Vec<u8>| [&[0, 0, 0, 0, u8::try_from(message.len()).unwrap()], &message[..]].concat();
     // Requests without an operation are refused at once.
-    let requests = (1..=COUNT).flat_map(|id| {
-        framed(
-            pb::PipelineRequest {
-                id,
-                ..Default::default()
-            }
-            .encode_to_vec(),
-        )
-    });
-    let body = Body::new(Full::<Bytes>::from(Vec::from_iter(requests)));
+    let body = body_of((1..=COUNT).map(|id| pb::PipelineRequest {
+        id,
+        ..Default::default()
+    }));
     let backend = Arc::new(Double::unused());
     let port = Port::for_clients(
         backend.clone(),
@@ -245,4 +238,31 @@ async fn a_peer_gets_all_its_replies_in_one_round_of_the_scheduler() {
         .now_or_never()
         .expect("all replies are ready");
     assert!(replies.unwrap().to_bytes().len() as u64 > 5 * COUNT);
+}
+
+/// A client that reads its replies slowly must still be able to renew its leases.
+#[tokio::test]
+async fn requests_are_read_while_replies_are_ready() {
+    let (double, mut asked) = mpsc::unbounded_channel();
+    let (port, _running) = port_of(Double::new(double));
+    let request = |id| pb::PipelineRequest {
+        id,
+        operation: Some(pb::pipeline_request::Operation::Get(get("a"))),
+        ..Default::default()
+    };
+    let body = body_of((0..=limits::PIPELINE_REQUESTS_MAX as u64).map(request));
+    let mut replies = send(&port, &ConnectionState::default(), PIPELINE, body).await;
+    assert!(replies.frame().now_or_never().is_none());
+    while let Ok((_, _, reply)) = asked.try_recv() {
+        reply(Ok(Outcome::Unlocked));
+    }
+    // tokio lets a task receive only 128 of the replies for this frame.
+    replies.frame().await.unwrap().unwrap();
+    assert_eq!(asked.len(), 1, "the request above the limit");
+}
+
+fn body_of(requests: impl Iterator<Item = pb::PipelineRequest>) -> Body {
+    let framed = |message: Vec<u8>| [&[0, 0, 0, 0, u8::try_from(message.len()).unwrap()], &message[..]].concat();
+    let bytes = requests.flat_map(|request| framed(request.encode_to_vec()));
+    Body::new(Full::<Bytes>::from(Vec::from_iter(bytes)))
 }
