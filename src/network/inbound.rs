@@ -130,7 +130,9 @@ impl Inbound {
         self.lock().foreign_callers.iter().cloned().collect()
     }
 
-    fn is_silent(&self, peer: NodeId) -> bool {
+    /// Whether `peer` has no open stream to this node.
+    #[must_use]
+    pub fn is_silent(&self, peer: NodeId) -> bool {
         let state = self.lock();
         state.peers.get(&peer).is_none_or(|known| known.last_frame.is_none())
     }

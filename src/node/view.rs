@@ -131,15 +131,19 @@ impl NodeHandle {
             .collect()
     }
 
-    /// The number of partitions with keys that have no majority without this node, because other voters are not live.
+    /// The number of partitions with keys that have no majority without this node, because other voters are down,
+    /// are stopping, or have a hung disk.
     /// Partitions with one or two voters always need each of them, and do not count.
     #[must_use]
     pub fn partitions_that_need_this_node(&self) -> usize {
-        let own = self.id();
+        let (own, Inner { directory, inbound, .. }) = (self.id(), &*self.0);
+        let impaired = directory.impaired();
+        // Heartbeats alone would show a start or a stop too late: operators stop several nodes within a second.
+        let helps = |node| !inbound.is_silent(node) && directory.hears(node) && !impaired.contains(&node);
         let needs_this_node = |members: &Membership| {
             members.has_vote(own)
                 && members.reached(|node| node != own)
-                && !members.reached(|node| node != own && self.is_live(node))
+                && !members.reached(|node| node != own && helps(node))
         };
         let replicas = self.status().partitions;
         replicas

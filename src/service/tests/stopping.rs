@@ -1,25 +1,33 @@
-//! A node that takes a long time to stop.
+//! Nodes that stop, and what the others know of that.
 
 use super::*;
 use crate::admin::AdminRequest;
-use crate::clock::paused;
+use crate::clock::{Clock, paused};
 use crate::limits::HAND_OVER_TIMEOUT_MAX;
+use crate::node::Node;
 
 const STEP: Duration = Duration::from_millis(20);
+
+fn config(id: NodeId) -> NodeConfig {
+    NodeConfig::voter(id, &(1..=3).map(|id| (NodeId(id), format!("node-{id}:1"))).collect())
+}
+
+async fn start_three(clock: &Arc<dyn Clock>) -> (BTreeMap<NodeId, Node>, BTreeMap<NodeId, Env>) {
+    let (network, mut nodes, mut envs) = (MemoryNetwork::default(), BTreeMap::new(), BTreeMap::new());
+    for id in (1..=3).map(NodeId) {
+        let mut env = Env::memory(&network).unwrap();
+        env.clock = Arc::clone(clock);
+        nodes.insert(id, start(env.clone(), config(id), FencingToken(1)).await.unwrap());
+        envs.insert(id, env);
+    }
+    (nodes, envs)
+}
 
 /// Symptom: the next leader tried to give the partition back, and refused requests for an election timeout.
 #[tokio::test(start_paused = true)]
 async fn no_leader_gives_a_partition_back_to_a_node_that_stops() {
-    let (clock, network) = (paused::clock(), MemoryNetwork::default());
-    let voters = (1..=3).map(|id| (NodeId(id), format!("node-{id}:1"))).collect();
-    let (mut nodes, mut envs) = (BTreeMap::new(), BTreeMap::new());
-    let config = |id| NodeConfig::voter(id, &voters);
-    for id in (1..=3).map(NodeId) {
-        let mut env = Env::memory(&network).unwrap();
-        env.clock = Arc::clone(&clock);
-        nodes.insert(id, start(env.clone(), config(id), FencingToken(1)).await.unwrap());
-        envs.insert(id, env);
-    }
+    let clock = paused::clock();
+    let (mut nodes, envs) = start_three(&clock).await;
     clock.sleep(Duration::from_secs(10)).await;
     let preferred = nodes[&NodeId(1)].handle().leader(PartitionId(0)).unwrap();
     let stopping = nodes.remove(&preferred).unwrap();
@@ -45,4 +53,46 @@ async fn no_leader_gives_a_partition_back_to_a_node_that_stops() {
     let _restarted = restarted.await.unwrap();
     clock.sleep(Duration::from_secs(5)).await;
     assert_eq!(leader(), Some(preferred), "after a restart, it leads again");
+}
+
+/// Symptom: an operator stopped two of three nodes within a second, and got no warning.
+#[tokio::test(start_paused = true)]
+async fn a_node_is_needed_as_soon_as_another_one_stops() {
+    for is_slow in [false, true] {
+        let clock = paused::clock();
+        let (mut nodes, _) = start_three(&clock).await;
+        clock.sleep(Duration::from_secs(10)).await;
+        let first = nodes[&NodeId(1)].handle();
+        assert_eq!(first.partitions_that_need_this_node(), 0);
+
+        let expect_needed = async |after| {
+            clock.sleep(after).await;
+            assert_eq!(first.partitions_that_need_this_node(), 1);
+        };
+        let third = nodes.remove(&NodeId(3)).unwrap();
+        match is_slow {
+            true => third.stop_after(expect_needed(10 * STEP)).await,
+            false => third.close().await,
+        }
+        expect_needed(STEP).await;
+    }
+}
+
+/// Symptom: a node of a healthy new cluster warned at its stop, because it had no heartbeats of the others yet.
+#[tokio::test(start_paused = true)]
+async fn no_node_of_a_new_cluster_is_needed() {
+    let clock = paused::clock();
+    let (nodes, _) = start_three(&clock).await;
+    while clock.now() < Duration::from_secs(3) {
+        for node in nodes.values().map(Node::handle) {
+            let has_leader = node.leader(PartitionId(0)).is_some();
+            assert!(
+                !has_leader || node.partitions_that_need_this_node() == 0,
+                "at {:?}",
+                clock.now()
+            );
+        }
+        clock.sleep(STEP).await;
+    }
+    assert!(nodes[&NodeId(1)].handle().leader(PartitionId(0)).is_some());
 }
