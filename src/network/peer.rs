@@ -14,6 +14,7 @@ use std::time::Duration;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::sync::{Notify, watch};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::accepted::describe_unconfirmed;
 use super::gate::{Announcement, Phase};
@@ -62,7 +63,7 @@ struct Connection {
     queue: Arc<PeerQueue>,
     /// Notifies the sender that the peer has contacted this node.
     contacted: Arc<Notify>,
-    _running: watch::Sender<()>,
+    _running: DropGuard,
 }
 
 impl Peers {
@@ -116,14 +117,15 @@ impl Peers {
     }
 
     fn open(&self, peer: NodeId, addresses: &[String]) -> Arc<Connection> {
-        let (running, mut stopped) = watch::channel(());
+        let stop = CancellationToken::new();
+        let running = stop.clone().drop_guard();
         let sender = Sender::new(&self.env, &self.own, peer, addresses, &self.gate, &self.hybrid);
         let (queue, contacted) = (Arc::clone(&sender.queue), Arc::clone(&sender.contacted));
         let current = sender.current.subscribe();
         let task = async move {
             tokio::select! {
                 biased;
-                _ = stopped.changed() => {}
+                () = stop.cancelled() => {}
                 () = sender.run() => {}
             }
         };
