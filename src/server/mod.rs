@@ -77,6 +77,7 @@ pub async fn serve<S>(
     S::Future: Send,
 {
     let _cancel_on_drop = stop.drop_guard_ref();
+    let port = listener.local_addr().map_or(0, |address| address.port());
     let (server, open) = (settings.server(), GracefulShutdown::new());
     let serve_connection = |connection: Connection| {
         let (service, state) = (service.clone(), connection.state());
@@ -103,6 +104,9 @@ pub async fn serve<S>(
     tokio::select! {
         biased;
         () = open.shutdown() => {}
-        () = SystemClock.sleep(STOP_GRACE) => tracing::debug!("connections are still open; left behind"),
+        () = SystemClock.sleep(STOP_GRACE) => tracing::info!(
+            port,
+            "a client or another node has not closed its connection within {STOP_GRACE:?}; the stop continues"
+        ),
     }
 }
