@@ -10,6 +10,10 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 
 fn proxy_of(client: Client, partitions: u32) -> Proxy {
+    proxy_until(CancellationToken::new(), client, partitions)
+}
+
+fn proxy_until(stop: CancellationToken, client: Client, partitions: u32) -> Proxy {
     let places = Semaphore::new(kapu::limits::PLACES_KEPT_MAX).into();
     Proxy::new(
         client,
@@ -17,7 +21,7 @@ fn proxy_of(client: Client, partitions: u32) -> Proxy {
         Identity::default(),
         places,
         Semaphore::new(kapu::limits::CONNECTION_LEASE_REQUESTS_MAX).into(),
-        CancellationToken::new(),
+        stop,
     )
 }
 
@@ -26,13 +30,15 @@ struct Setup {
     cluster: Cluster,
     proxy: Proxy,
     lease: LeaseId,
+    stop: CancellationToken,
 }
 
 impl Setup {
     /// Takes the lock `a` for a new lease, after some lost attempts. Returns one of them.
     fn with_lost_attempt() -> (Self, FencingToken, Request) {
         let (mut executor, cluster, client) = setup();
-        let proxy = proxy_of(client, 1);
+        let stop = CancellationToken::new();
+        let proxy = proxy_until(stop.clone(), client, 1);
         let own = proxy.clone();
         let lease = executor.block_on(async move { own.grant(600_000).await }).unwrap();
         cluster.lock().faults.request_lost = 100;
@@ -47,6 +53,7 @@ impl Setup {
             cluster,
             proxy,
             lease,
+            stop,
         };
         let token = setup.lock();
         let (_, lost) = setup.cluster.lock().attempts.pop().unwrap();
@@ -93,6 +100,21 @@ fn the_hold_of_the_call_stays_if_its_node_stops() {
     let (setup, token, _) = Setup::with_lost_attempt();
     setup.executor.world.drop_tasks("undo a late request");
     assert_eq!(setup.token_after_a_minute(), Some(token));
+}
+
+#[test]
+fn a_node_warns_if_it_stops_before_a_lost_request_has_expired() {
+    for stops in [false, true] {
+        let (setup, token, _) = Setup::with_lost_attempt();
+        if stops {
+            setup.stop.cancel();
+        }
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let logger = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
+        let held = tracing::subscriber::with_default(logger, || setup.token_after_a_minute());
+        let said = std::fs::read_to_string(log).unwrap();
+        assert_eq!((held, said.contains("force-release")), (Some(token), stops), "{said}");
+    }
 }
 
 #[test]
