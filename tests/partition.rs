@@ -748,7 +748,7 @@ fn transfer_to_a_silent_voter_is_refused_until_it_replies() {
     let mut replicas = replicas_with_a_silent_voter();
     let refusal = replicas.node(0).try_transfer_leader(Some(NodeId(3))).unwrap_err();
     assert!(
-        refusal.to_string().contains("node 3 does not reply") && refusal.is_passing(),
+        refusal.to_string().contains("node 3 cannot lead now") && refusal.is_passing(),
         "{refusal}"
     );
     replicas.pass(HEARTBEAT_TICKS);

@@ -137,7 +137,7 @@ pub enum AdminRefusal {
     NoVoter(NodeId),
     /// The chosen leader is not live.
     #[error(
-        "node {0} does not reply to the leader of this partition: it is down, stopping or cut off, or its disk hangs (see `kapu status`). Repair it, or choose another voter"
+        "node {0} cannot lead now: it is down, stopping or cut off from the leader of this partition, or its disk hangs (see `kapu status`). Repair it, or choose another voter"
     )]
     NotLive(NodeId),
     /// The leadership is already being transferred, for example because the node is stopping.
