@@ -20,7 +20,6 @@ const FOLDER: u32 = 0o777;
 const OWNER_OF_FOLDER: u32 = 0o700;
 /// Lets an operator recognize the drafts of a killed command. They may contain keys.
 const DRAFT_PREFIX: &str = ".unfinished-kapu-";
-const NO_FOLDER: &str = "a part of this path is a file, or a link without a target. Name another folder";
 
 /// Creates or replaces a file, and its folder. It is secret if its name ends with `.key`.
 pub fn replace(path: &Path, text: &str) -> Result<(), FileError> {
@@ -53,7 +52,10 @@ pub fn create_secret(path: &Path, text: &str) -> Result<(), FileError> {
 /// Creates a folder of certificates with what `fill` writes. Follows a symbolic link, and replaces an empty folder.
 pub fn create_certs_folder(folder: &Path, fill: impl FnOnce(&Path) -> Result<(), Failure>) -> Result<(), Failure> {
     // This comes first: the system may forbid a link of another user, but `canonicalize` does not check that.
-    let mode = new_mode(folder).map_err(at(folder))?;
+    check_path(folder)?;
+    // A private folder stays private. But the old mode must not add permissions: another user may have created it.
+    let old_mode = folder.metadata().map_or(FOLDER, |old| old.permissions().mode());
+    let mode = old_mode & FOLDER | OWNER_OF_FOLDER;
     let target = folder.canonicalize().unwrap_or_else(|_| folder.components().collect());
     let refuse = |reason: &str| {
         let inside = folder.join("certs");
@@ -64,7 +66,7 @@ pub fn create_certs_folder(folder: &Path, fill: impl FnOnce(&Path) -> Result<(),
     };
     match target.read_dir().map(|mut entries| entries.next()) {
         Ok(Some(_)) => return Err(refuse("it is not empty").into()),
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(FileError::new(folder, error).into()),
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(cannot("read", folder, error.kind()).into()),
         _ => {}
     }
     // The rename would leave the shell in a deleted directory.
@@ -80,14 +82,11 @@ pub fn create_certs_folder(folder: &Path, fill: impl FnOnce(&Path) -> Result<(),
         {
             refuse(&format!("it cannot be replaced: {kind}"))
         }
-        _ => FileError::new(folder, format!("cannot create it: {kind}. Name another folder")),
+        _ => cannot("create", folder, kind),
     };
     let draft = parent_of(&target)
         .and_then(|parent| draft_builder(mode).tempdir_in(parent))
-        .map_err(|error| match error.kind() {
-            ErrorKind::AlreadyExists => FileError::new(folder, NO_FOLDER),
-            kind => failed(kind),
-        })?;
+        .map_err(|error| failed(error.kind()))?;
     fill(draft.path())?;
     std::fs::rename(&draft, &target).map_err(|error| match error.kind() {
         // File systems differ in which of these they return.
@@ -100,20 +99,26 @@ pub fn create_certs_folder(folder: &Path, fill: impl FnOnce(&Path) -> Result<(),
     Ok(sync_name(&target)?)
 }
 
-/// The mode for the folder that replaces `folder`, before the umask. A private folder stays private. But the old mode
-/// must not add permissions: another user may have created that folder.
-fn new_mode(folder: &Path) -> io::Result<u32> {
-    match folder.metadata() {
-        Ok(old) if old.is_dir() => Ok(old.permissions().mode() & FOLDER | OWNER_OF_FOLDER),
-        Ok(_) => Err(io::Error::other(NO_FOLDER)),
-        Err(error) if error.kind() == ErrorKind::NotADirectory => Err(io::Error::other(NO_FOLDER)),
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        // With a slash at the end, `is_symlink` would follow the link.
-        Err(_) if folder.components().as_path().is_symlink() => Err(io::Error::other(
-            "it is a link, and its target does not exist. Create the target, or name another folder",
-        )),
-        Err(_) => Ok(FOLDER),
-    }
+/// Checks that `folder` is a folder, or that the part of its path that exists is one.
+fn check_path(folder: &Path) -> Result<(), FileError> {
+    // With a slash at the end, `symlink_metadata` would follow a link.
+    let path = folder.components().as_path();
+    let part = path.ancestors().find(|part| part.symlink_metadata().is_ok());
+    let part = part.unwrap_or(Path::new("."));
+    let reason = match part.metadata() {
+        Ok(found) if !found.is_dir() => format!("{} is a file", part.display()),
+        Ok(_) if part != path && path.ends_with("..") => "the folder before `..` does not exist".to_owned(),
+        Ok(_) => return Ok(()),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            format!("{} is a link, and its target does not exist", part.display())
+        }
+        Err(error) => return Err(cannot("read", folder, error.kind())),
+    };
+    Err(FileError::new(folder, format!("{reason}. Name another folder")))
+}
+
+fn cannot(action: &str, folder: &Path, kind: ErrorKind) -> FileError {
+    FileError::new(folder, format!("cannot {action} it: {kind}. Name another folder"))
 }
 
 /// Makes a rename to `path` durable.
@@ -172,15 +177,16 @@ mod tests {
         assert_eq!(parent.path().read_dir().unwrap().count(), 1);
     }
 
-    /// Symptoms: "Not a directory", and "File exists".
+    /// Symptoms: "Not a directory", "File exists", and a folder `new` that was left behind.
     #[test]
     fn a_path_that_cannot_be_a_folder_is_explained() {
         let parent = tempfile::tempdir().unwrap();
         replace(&parent.path().join("file"), "").unwrap();
         std::os::unix::fs::symlink("missing", parent.path().join("link")).unwrap();
-        for path in ["file", "file/", "file/certs", "link/certs"] {
+        for path in ["file", "file/", "file/certs", "link/certs", "new/.."] {
             let failure = create_certs_folder(&parent.path().join(path), |_| Ok(())).unwrap_err();
             assert!(failure.message.contains("Name another folder"), "{}", failure.message);
         }
+        assert_eq!(parent.path().read_dir().unwrap().count(), 2);
     }
 }
