@@ -130,11 +130,11 @@ impl Inbound {
         self.lock().foreign_callers.iter().cloned().collect()
     }
 
-    /// Whether `peer` has no open stream to this node.
+    /// Whether `peer` has an open stream to this node.
     #[must_use]
-    pub fn is_silent(&self, peer: NodeId) -> bool {
+    pub fn has_stream_from(&self, peer: NodeId) -> bool {
         let state = self.lock();
-        state.peers.get(&peer).is_none_or(|known| known.last_frame.is_none())
+        state.peers.get(&peer).is_some_and(|known| known.last_frame.is_some())
     }
 
     /// The client address of `peer`, if it is known.
@@ -156,7 +156,7 @@ impl Inbound {
         let frame = decode_frame(bytes).map_err(unreadable)?;
         let (peer, life) = (frame.header.from, life_of(&frame.header));
         // Only greetings are empty, so this does not slow down frames with messages.
-        let is_first = frame.messages.is_empty() && self.is_silent(peer);
+        let is_first = frame.messages.is_empty() && !self.has_stream_from(peer);
         let acceptance = self.check(&frame.header).map_err(|reason| {
             let is_foreign = ![ClusterId::default(), self.gate.cluster()].contains(&frame.header.cluster_id);
             if is_foreign && reason != RefusalReason::OtherName {

@@ -234,7 +234,8 @@ impl Directory {
         member.is_none_or(|member| state.tick < member.heard_at + self.silence_ticks())
     }
 
-    /// The nodes whose recent heartbeats have said that they are impaired.
+    /// The nodes whose recent heartbeats have said that they are impaired: they are stopping, have a hung disk, or get
+    /// no heartbeats from this node.
     pub fn impaired(&self) -> Vec<NodeId> {
         let state = self.lock();
         let impaired = state

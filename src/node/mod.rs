@@ -264,19 +264,20 @@ impl Node {
 
     async fn hand_over_and_close(self, last_requests: impl Future<Output = ()>) {
         if !self.handle.0.failure.is_set() {
-            let partitions = self.handle.partitions_that_need_this_node();
-            if partitions > 0 {
-                tracing::warn!(
-                    partitions,
-                    "partitions may have no majority without this node, and then grant no locks: other voters are down, are stopping, or have a hung disk. `kapu status` shows which"
-                );
-            }
             let timeout = self.handle.0.config.hand_over_timeout();
             hand_over(&self.handle.0.mailboxes, &*self.handle.0.clock, timeout).await;
             tokio::select! {
                 biased;
                 _ = self.failed() => {}
                 () = last_requests => {}
+            }
+            // Not earlier: a node that was stopped at the same moment needs some time to say so.
+            let partitions = self.handle.partitions_that_need_this_node();
+            if partitions > 0 {
+                tracing::warn!(
+                    partitions,
+                    "partitions may have no majority without this node, and then grant no locks: other voters are down, are stopping, or have a hung disk. `kapu status` shows which"
+                );
             }
         }
         self.close().await;

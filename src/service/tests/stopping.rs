@@ -4,7 +4,7 @@ use super::*;
 use crate::admin::AdminRequest;
 use crate::clock::{Clock, paused};
 use crate::limits::HAND_OVER_TIMEOUT_MAX;
-use crate::node::Node;
+use crate::node::{Node, NodeHandle};
 
 const STEP: Duration = Duration::from_millis(20);
 
@@ -58,7 +58,7 @@ async fn no_leader_gives_a_partition_back_to_a_node_that_stops() {
 /// Symptom: an operator stopped two of three nodes within a second, and got no warning.
 #[tokio::test(start_paused = true)]
 async fn a_node_is_needed_as_soon_as_another_one_stops() {
-    for is_slow in [false, true] {
+    for stops_slowly in [false, true] {
         let clock = paused::clock();
         let (mut nodes, _) = start_three(&clock).await;
         clock.sleep(Duration::from_secs(10)).await;
@@ -70,7 +70,7 @@ async fn a_node_is_needed_as_soon_as_another_one_stops() {
             assert_eq!(first.partitions_that_need_this_node(), 1);
         };
         let third = nodes.remove(&NodeId(3)).unwrap();
-        match is_slow {
+        match stops_slowly {
             true => third.stop_after(expect_needed(10 * STEP)).await,
             false => third.close().await,
         }
@@ -78,21 +78,23 @@ async fn a_node_is_needed_as_soon_as_another_one_stops() {
     }
 }
 
-/// Symptom: a node of a healthy new cluster warned at its stop, because it had no heartbeats of the others yet.
+/// Symptom: a node that was stopped right after its start warned, although the others were healthy.
 #[tokio::test(start_paused = true)]
-async fn no_node_of_a_new_cluster_is_needed() {
-    let clock = paused::clock();
-    let (nodes, _) = start_three(&clock).await;
-    while clock.now() < Duration::from_secs(3) {
-        for node in nodes.values().map(Node::handle) {
+async fn a_node_that_has_just_started_is_not_needed() {
+    let (clock, id) = (paused::clock(), NodeId(3));
+    let expect_not_needed = async |node: NodeHandle| {
+        for step in 0..150 {
+            clock.sleep(STEP).await;
             let has_leader = node.leader(PartitionId(0)).is_some();
-            assert!(
-                !has_leader || node.partitions_that_need_this_node() == 0,
-                "at {:?}",
-                clock.now()
-            );
+            assert!(!has_leader || node.partitions_that_need_this_node() == 0, "step {step}");
         }
-        clock.sleep(STEP).await;
-    }
-    assert!(nodes[&NodeId(1)].handle().leader(PartitionId(0)).is_some());
+        assert!(node.leader(PartitionId(0)).is_some());
+    };
+    let (mut nodes, envs) = start_three(&clock).await;
+    expect_not_needed(nodes[&id].handle()).await;
+
+    nodes.remove(&id).unwrap().stop().await;
+    clock.sleep(Duration::from_secs(3)).await;
+    let restarted = start(envs[&id].clone(), config(id), FencingToken(1)).await.unwrap();
+    expect_not_needed(restarted.handle()).await;
 }
