@@ -104,8 +104,11 @@ fn the_hold_of_the_call_stays_if_its_node_stops() {
 
 #[test]
 fn a_node_warns_if_it_stops_before_a_lost_request_has_expired() {
-    for stops in [false, true] {
-        let (setup, token, _) = Setup::with_lost_attempt();
+    for (stops, unlocks) in [(false, false), (true, false), (true, true)] {
+        let (mut setup, token, _) = Setup::with_lost_attempt();
+        if unlocks {
+            setup.unlock(token);
+        }
         if stops {
             setup.stop.cancel();
         }
@@ -113,7 +116,8 @@ fn a_node_warns_if_it_stops_before_a_lost_request_has_expired() {
         let logger = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
         let held = tracing::subscriber::with_default(logger, || setup.token_after_a_minute());
         let said = std::fs::read_to_string(log).unwrap();
-        assert_eq!((held, said.contains("force-release")), (Some(token), stops), "{said}");
+        assert_eq!(held, (!unlocks).then_some(token));
+        assert_eq!(said.matches("force-release").count(), usize::from(stops), "{said}");
     }
 }
 

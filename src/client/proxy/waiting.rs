@@ -27,9 +27,6 @@ const GIVE_UP_MAX: Duration = Duration::from_mins(10);
 const LATE_MAX: Duration = Duration::from_secs(15);
 const _: () = assert!(2 * limits::PEER_PING_INTERVAL.as_secs() + ATTEMPT_MAX.as_secs() < LATE_MAX.as_secs());
 
-const CHECKED_EARLY: &str = "this node stops while a request for this lock may still be on its way. If the lock stays \
-    held after its unlock, revoke its lease, or use `kapu force-release`";
-
 /// A place in a line. Dropping it sends the command that gives it up.
 pub(super) struct Place {
     proxy: Proxy,
@@ -50,16 +47,17 @@ impl Place {
         // Dropping the task must not end the hold.
         let (proxy, give_up, lease) = (self.proxy.clone(), self.give_up.take(), self.lease);
         let later = async move {
-            for _ in 0..GIVE_UP_MAX.as_secs() / LATE_MAX.as_secs() {
+            for attempt in 0..GIVE_UP_MAX.as_secs() / LATE_MAX.as_secs() {
                 let pause = proxy.client.env().clock.sleep(LATE_MAX);
-                let is_early = proxy.stop.run_until_cancelled(pause).await.is_none();
+                let is_stopping = proxy.stop.run_until_cancelled(pause).await.is_none();
+                if is_stopping && attempt == 0 {
+                    tracing::warn!(
+                        lock = resource.as_str(),
+                        "this node is stopping, and a delayed request may take this lock again after its unlock. If that happens, revoke the lease, or use `kapu force-release`"
+                    );
+                }
                 match proxy.client.holder(resource.as_str()).await {
-                    Ok(Some(holder)) if holder.fencing_token == token => {
-                        if is_early {
-                            tracing::warn!(lock = resource.as_str(), "{CHECKED_EARLY}");
-                        }
-                        return;
-                    }
+                    Ok(Some(holder)) if holder.fencing_token == token => return,
                     // Dropping a place sends its command.
                     Ok(_) => return drop(Self { proxy, give_up, lease }),
                     Err(_) => {}
