@@ -235,7 +235,7 @@ fn new_key() -> Result<KeyPair, rcgen::Error> {
 fn params_of(name: &str, hosts: &[String], valid: Duration) -> Result<CertificateParams, Failure> {
     if let Some(host) = hosts.iter().find(|host| ServerName::try_from(host.as_str()).is_err()) {
         return Err(invalid(format!(
-            "{host:?} is not a host name or an IP address; give only that, such as db1.example.com or 10.0.0.1, without a node id, a port or spaces"
+            "{host:?} is not a host name or an IP address; write it like db1.example.com or 10.0.0.1, without a node id, a port or spaces"
         )));
     }
     if valid.is_zero() || valid > CA_VALID {

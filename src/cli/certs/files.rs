@@ -99,22 +99,26 @@ pub fn create_certs_folder(folder: &Path, fill: impl FnOnce(&Path) -> Result<(),
     Ok(sync_name(&target)?)
 }
 
-/// Checks that `folder` is a folder, or that the part of its path that exists is one.
+/// Checks that the longest existing prefix of `folder` is a folder, and that the rest can be created in it.
 fn check_path(folder: &Path) -> Result<(), FileError> {
     // With a slash at the end, `symlink_metadata` would follow a link.
-    let path = folder.components().as_path();
-    let part = path.ancestors().find(|part| part.symlink_metadata().is_ok());
-    let part = part.unwrap_or(Path::new("."));
-    let reason = match part.metadata() {
-        Ok(found) if !found.is_dir() => format!("{} is a file", part.display()),
-        Ok(_) if part != path && path.ends_with("..") => "the folder before `..` does not exist".to_owned(),
-        Ok(_) => return Ok(()),
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            format!("{} is a link, and its target does not exist", part.display())
+    let prefixes = folder.components().as_path().ancestors();
+    let is_missing = |prefix: &&Path| prefix.symlink_metadata().is_err();
+    let existing = prefixes.clone().find(|prefix| !is_missing(prefix));
+    let existing = existing.unwrap_or(Path::new("."));
+    let reason = match existing.metadata() {
+        Ok(found) if !found.is_dir() => format!("{} is a file. Name another folder", existing.display()),
+        Ok(_) if prefixes.take_while(is_missing).any(|prefix| prefix.ends_with("..")) => {
+            "the folder before `..` does not exist. Name another folder".to_owned()
         }
+        Ok(_) => return Ok(()),
+        Err(error) if error.kind() == ErrorKind::NotFound => format!(
+            "{} is a link, and its target does not exist. Create the target, or name another folder",
+            existing.display()
+        ),
         Err(error) => return Err(cannot("read", folder, error.kind())),
     };
-    Err(FileError::new(folder, format!("{reason}. Name another folder")))
+    Err(FileError::new(folder, reason))
 }
 
 fn cannot(action: &str, folder: &Path, kind: ErrorKind) -> FileError {
@@ -183,9 +187,16 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         replace(&parent.path().join("file"), "").unwrap();
         std::os::unix::fs::symlink("missing", parent.path().join("link")).unwrap();
-        for path in ["file", "file/", "file/certs", "link/certs", "new/.."] {
+        for (path, reason) in [
+            ("file", "file is a file"),
+            ("file/", "file is a file"),
+            ("file/certs", "file is a file"),
+            ("link/certs", "link is a link"),
+            ("new/..", "before `..`"),
+            ("new/../certs", "before `..`"),
+        ] {
             let failure = create_certs_folder(&parent.path().join(path), |_| Ok(())).unwrap_err();
-            assert!(failure.message.contains("Name another folder"), "{}", failure.message);
+            assert!(failure.message.contains(reason), "{}", failure.message);
         }
         assert_eq!(parent.path().read_dir().unwrap().count(), 2);
     }
