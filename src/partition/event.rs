@@ -135,9 +135,9 @@ pub enum AdminRefusal {
     /// The chosen leader has no vote in this partition.
     #[error("node {0} is not a voter of this partition; `kapu partition list` shows its members")]
     NoVoter(NodeId),
-    /// The chosen leader is not live.
+    /// The chosen leader is not live, or is impaired.
     #[error(
-        "node {0} cannot lead now: it is down, stopping or cut off from the leader of this partition, or its disk hangs (see `kapu status`). Repair it, or choose another voter"
+        "node {0} cannot lead now: it is down, stopping or cut off from the leader of this partition, or its disk hangs (see `kapu status`). Repair the node, or choose another voter"
     )]
     NotLive(NodeId),
     /// The leadership is already being transferred, for example because the node is stopping.

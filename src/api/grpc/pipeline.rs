@@ -33,8 +33,9 @@ use crate::types::{ClusterId, Term};
 use crate::wire::{REQUESTS_READ_TRAILER, decode_request, encode_reply, memory_of_reply, pb, timeout_of};
 use pb::pipeline_request::Operation;
 
-/// While replies are ready, requests are read only after this many of them. A read that finds nothing costs about as
-/// much as a reply.
+/// While replies are waiting, a pipeline checks for requests and for a stop only once per `REPLIES_PER_READ` replies.
+/// A check locks the HTTP/2 connection, and usually finds nothing. Without any check, a client that reads slowly could
+/// not renew its leases.
 const REPLIES_PER_READ: u64 = 16;
 
 /// The replies of one pipeline.

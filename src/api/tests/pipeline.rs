@@ -256,7 +256,7 @@ async fn requests_are_read_while_replies_are_ready() {
     while let Ok((_, _, reply)) = asked.try_recv() {
         reply(Ok(Outcome::Unlocked));
     }
-    // tokio lets a task receive only 128 of the replies for this frame.
+    // This frame has at most 128 replies (tokio's budget for a task), so the others are still waiting.
     replies.frame().await.unwrap().unwrap();
     assert_eq!(asked.len(), 1, "the request above the limit");
 }
