@@ -103,22 +103,25 @@ pub fn create_certs_folder(folder: &Path, fill: impl FnOnce(&Path) -> Result<(),
 fn check_path(folder: &Path) -> Result<(), FileError> {
     // With a slash at the end, `symlink_metadata` would follow a link.
     let prefixes = folder.components().as_path().ancestors();
-    let is_missing = |prefix: &&Path| prefix.symlink_metadata().is_err();
+    let is_missing = |prefix: &&Path| {
+        let kind = prefix.symlink_metadata().err().map(|error| error.kind());
+        matches!(kind, Some(ErrorKind::NotFound | ErrorKind::NotADirectory))
+    };
     let existing = prefixes.clone().find(|prefix| !is_missing(prefix));
     let existing = existing.unwrap_or(Path::new("."));
-    let reason = match existing.metadata() {
-        Ok(found) if !found.is_dir() => format!("{} is a file. Name another folder", existing.display()),
-        Ok(_) if prefixes.take_while(is_missing).any(|prefix| prefix.ends_with("..")) => {
-            "the folder before `..` does not exist. Name another folder".to_owned()
-        }
-        Ok(_) => return Ok(()),
-        Err(error) if error.kind() == ErrorKind::NotFound => format!(
-            "{} is a link, and its target does not exist. Create the target, or name another folder",
-            existing.display()
-        ),
-        Err(error) => return Err(cannot("read", folder, error.kind())),
-    };
-    Err(FileError::new(folder, reason))
+    match existing.metadata() {
+        Ok(found) if !found.is_dir() => Err(FileError::new(existing, "it is a file. Name another folder")),
+        Ok(_) if prefixes.take_while(is_missing).any(|prefix| prefix.ends_with("..")) => Err(FileError::new(
+            folder,
+            "the folder before `..` does not exist. Name another folder",
+        )),
+        Ok(_) => Ok(()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Err(FileError::new(
+            existing,
+            "it is a link, and its target does not exist. Create the target, or name another folder",
+        )),
+        Err(error) => Err(cannot("read", folder, error.kind())),
+    }
 }
 
 fn cannot(action: &str, folder: &Path, kind: ErrorKind) -> FileError {
@@ -188,10 +191,10 @@ mod tests {
         replace(&parent.path().join("file"), "").unwrap();
         std::os::unix::fs::symlink("missing", parent.path().join("link")).unwrap();
         for (path, reason) in [
-            ("file", "file is a file"),
-            ("file/", "file is a file"),
-            ("file/certs", "file is a file"),
-            ("link/certs", "link is a link"),
+            ("file", "file: it is a file"),
+            ("file/", "file: it is a file"),
+            ("file/certs", "file: it is a file"),
+            ("link/certs", "link: it is a link"),
             ("new/..", "before `..`"),
             ("new/../certs", "before `..`"),
         ] {
