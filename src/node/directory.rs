@@ -226,6 +226,12 @@ impl Directory {
         self.health(node) == Health::Live
     }
 
+    /// Like [`Directory::is_live`], but also true for a node that this one has not known for long enough to say.
+    pub fn may_be_live(&self, node: NodeId) -> bool {
+        let is_member = self.lock().members.contains_key(&node);
+        !is_member || self.is_new(node) || self.is_live(node)
+    }
+
     /// Whether heartbeats of `node` arrive. Impaired ones count too: otherwise two nodes that have once missed each
     /// other would stay impaired. True for a node that is not a member yet.
     pub fn hears(&self, node: NodeId) -> bool {

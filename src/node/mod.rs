@@ -264,6 +264,7 @@ impl Node {
 
     async fn hand_over_and_close(self, last_requests: impl Future<Output = ()>) {
         if !self.handle.0.failure.is_set() {
+            let has_warned = warn_if_needed_for_majority(&self.handle);
             let timeout = self.handle.0.config.hand_over_timeout();
             hand_over(&self.handle.0.mailboxes, &*self.handle.0.clock, timeout).await;
             tokio::select! {
@@ -271,13 +272,9 @@ impl Node {
                 _ = self.failed() => {}
                 () = last_requests => {}
             }
-            // Not earlier: a node that was stopped at the same moment needs some time to say so.
-            let partitions = self.handle.partitions_that_need_this_node();
-            if partitions > 0 {
-                tracing::warn!(
-                    partitions,
-                    "partitions may have no majority without this node, and then grant no locks: other voters are down, are stopping, or have a hung disk. `kapu status` shows which"
-                );
+            // Another node may have been stopped at the same moment.
+            if !has_warned {
+                warn_if_needed_for_majority(&self.handle);
             }
         }
         self.close().await;
@@ -304,6 +301,18 @@ impl Node {
         drop(listener.await);
         self.handle.0.feed.end();
     }
+}
+
+/// Returns whether it has warned.
+fn warn_if_needed_for_majority(node: &NodeHandle) -> bool {
+    let count = node.partitions_that_need_this_node();
+    if count > 0 {
+        tracing::warn!(
+            count,
+            "partitions may have no majority without this node, and then grant no locks: other voters are down, are stopping, have a hung disk, or have not connected yet. See `kapu status`"
+        );
+    }
+    count > 0
 }
 
 async fn hand_over(mailboxes: &Mailboxes, clock: &dyn Clock, timeout: Duration) {

@@ -137,12 +137,9 @@ impl NodeHandle {
     #[must_use]
     pub fn partitions_that_need_this_node(&self) -> usize {
         let (own, Inner { directory, inbound, .. }) = (self.id(), &*self.0);
-        let mut impaired = directory.impaired();
-        // Right after a start, the others report that they are impaired, because they do not hear this node yet.
-        impaired.retain(|node| !directory.is_new(*node));
-        // `is_live` is too slow here. It stays true for two election timeouts after a node has stopped, and it is false
-        // until the first heartbeat of a new node.
-        let is_available = |node| inbound.has_stream_from(node) && directory.hears(node) && !impaired.contains(&node);
+        // `is_live` alone is too slow here. It stays true for two election timeouts after a node has stopped, and it is
+        // false until the first heartbeat of a new node.
+        let is_available = |node| inbound.has_stream_from(node) && directory.may_be_live(node);
         let needs_this_node = |members: &Membership| {
             members.has_vote(own)
                 && members.reached(|node| node != own)

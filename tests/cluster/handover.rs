@@ -98,7 +98,7 @@ async fn a_leader_stops_with_a_warning_if_no_other_node_takes_over() {
 async fn a_node_that_the_majority_needs_warns_when_it_stops() {
     let mut cluster = Cluster::start(3).await;
     cluster.kill(NodeId(3));
-    // After a start, a node counts only those nodes as live that it has heard since then.
+    // After a start, a node counts only those nodes that have connected to it since then.
     cluster.kill(NodeId(2));
     cluster.start_node(NodeId(2));
     cluster.ready().await;

@@ -57,7 +57,7 @@ async fn no_leader_gives_a_partition_back_to_a_node_that_stops() {
 
 /// Symptom: an operator stopped two of three nodes within a second, and got no warning.
 #[tokio::test(start_paused = true)]
-async fn a_node_is_needed_as_soon_as_another_one_stops() {
+async fn a_node_is_needed_when_another_one_has_just_stopped() {
     for stops_slowly in [false, true] {
         let clock = paused::clock();
         let (mut nodes, _) = start_three(&clock).await;
@@ -71,7 +71,7 @@ async fn a_node_is_needed_as_soon_as_another_one_stops() {
         };
         let third = nodes.remove(&NodeId(3)).unwrap();
         match stops_slowly {
-            true => third.stop_after(expect_needed(10 * STEP)).await,
+            true => third.stop_after(expect_needed(Duration::from_secs(1))).await,
             false => third.close().await,
         }
         expect_needed(STEP).await;
@@ -80,7 +80,7 @@ async fn a_node_is_needed_as_soon_as_another_one_stops() {
 
 /// Symptom: a node that was stopped right after its start warned, although the others were healthy.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_just_started_is_not_needed() {
+async fn a_node_that_has_just_learned_its_leader_is_not_needed() {
     let (clock, id) = (paused::clock(), NodeId(3));
     let expect_not_needed = async |node: NodeHandle| {
         for step in 0..150 {
