@@ -77,7 +77,7 @@ pub async fn serve<S>(
     S::Future: Send,
 {
     let _cancel_on_drop = stop.drop_guard_ref();
-    let port = listener.local_addr().map_or(0, |address| address.port());
+    let own_port = listener.local_addr().map_or(0, |address| address.port());
     let (server, open) = (settings.server(), GracefulShutdown::new());
     let serve_connection = |connection: Connection| {
         let (service, state) = (service.clone(), connection.state());
@@ -105,7 +105,7 @@ pub async fn serve<S>(
         biased;
         () = open.shutdown() => {}
         () = SystemClock.sleep(STOP_GRACE) => tracing::info!(
-            port,
+            own_port,
             "a client or another node has not closed its connection within {STOP_GRACE:?}; the stop continues"
         ),
     }

@@ -53,7 +53,7 @@ impl Place {
                 if is_stopping && attempt == 0 {
                     tracing::warn!(
                         lock = resource.as_str(),
-                        "this node is stopping, and a delayed request may take this lock again after its unlock. If that happens, revoke the lease, or use `kapu force-release`"
+                        "this node is stopping, and a delayed `Lock` of an etcd client may take this lock again after its unlock. If `kapu get` shows a holder that has finished, use `kapu force-release`"
                     );
                 }
                 match proxy.client.holder(resource.as_str()).await {
