@@ -190,16 +190,18 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         replace(&parent.path().join("file"), "").unwrap();
         std::os::unix::fs::symlink("missing", parent.path().join("link")).unwrap();
-        for (path, reason) in [
-            ("file", "file: it is a file"),
-            ("file/", "file: it is a file"),
-            ("file/certs", "file: it is a file"),
-            ("link/certs", "link: it is a link"),
-            ("new/..", "before `..`"),
-            ("new/../certs", "before `..`"),
+        let (other, create) = ("Name another folder", "Create the target, or name another folder");
+        for (path, reason, advice) in [
+            ("file", "file: it is a file", other),
+            ("file/", "file: it is a file", other),
+            ("file/certs", "file: it is a file", other),
+            ("link/certs", "link: it is a link", create),
+            ("new/..", "before `..`", other),
+            ("new/../certs", "before `..`", other),
         ] {
             let failure = create_certs_folder(&parent.path().join(path), |_| Ok(())).unwrap_err();
             assert!(failure.message.contains(reason), "{}", failure.message);
+            assert!(failure.message.contains(advice), "{}", failure.message);
         }
         assert_eq!(parent.path().read_dir().unwrap().count(), 2);
     }
