@@ -226,7 +226,7 @@ impl Directory {
         self.health(node) == Health::Live
     }
 
-    /// Like [`Directory::is_live`], but also true for a node that this one has not known for long enough to say.
+    /// Like [`Directory::is_live`], but also true for a new member, and for a node that is not a member yet.
     pub fn may_be_live(&self, node: NodeId) -> bool {
         let is_member = self.lock().members.contains_key(&node);
         !is_member || self.is_new(node) || self.is_live(node)

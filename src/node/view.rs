@@ -132,8 +132,8 @@ impl NodeHandle {
     }
 
     /// The number of partitions with keys that have no majority without this node, because other voters are down,
-    /// are stopping, or have a hung disk.
-    /// Partitions with one or two voters always need each of them, and do not count.
+    /// are stopping, have a hung disk, or have not connected yet. Partitions with one or two voters always need each
+    /// of them, and do not count.
     #[must_use]
     pub fn partitions_that_need_this_node(&self) -> usize {
         let (own, Inner { directory, inbound, .. }) = (self.id(), &*self.0);

@@ -78,7 +78,7 @@ async fn a_node_is_needed_when_another_one_has_just_stopped() {
     }
 }
 
-/// Symptom: a node that was stopped right after its start warned, although the others were healthy.
+/// Symptom: a node warned at its stop, because it had no heartbeats of the healthy others yet.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_has_just_learned_its_leader_is_not_needed() {
     let (clock, id) = (paused::clock(), NodeId(3));
