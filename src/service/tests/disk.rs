@@ -20,8 +20,7 @@ fn single_node() -> (Env, NodeConfig) {
         clock: paused::clock(),
         ..Env::memory(&MemoryNetwork::default()).unwrap()
     };
-    let voters = BTreeMap::from([(NodeId(1), "node-1:1".to_owned())]);
-    (world, NodeConfig::voter(NodeId(1), &voters))
+    (world, voter(NodeId(1), 1))
 }
 
 /// Keeps the writes in `held`, as long as that is `Some`.
@@ -106,12 +105,11 @@ async fn transfer(clock: &Arc<dyn Clock>, from: &Node, to: u64) {
 /// Three nodes. Node 2 has restarted and leads, but node 3 cannot store its new incarnation.
 async fn restart_while_facts_hang(clock: &Arc<dyn Clock>) -> ([Node; 3], HeldFacts) {
     let (network, held) = (MemoryNetwork::default(), HeldFacts::default());
-    let voters = (1..=3).map(|id| (NodeId(id), format!("node-{id}:1"))).collect();
     let [one, two, three] = [(); 3].map(|()| Env {
         clock: Arc::clone(clock),
         ..Env::memory(&network).unwrap()
     });
-    let node = |id, env: &Env| builder(env.clone(), NodeConfig::voter(NodeId(id), &voters), FencingToken(1));
+    let node = |id, env: &Env| builder(env.clone(), voter(NodeId(id), 3), FencingToken(1));
     let facts = Arc::clone(&held);
     let remember = Arc::new(move |_, done: Completion| match &mut *facts.lock().unwrap() {
         Some(held) => held.push(done),

@@ -62,10 +62,9 @@ struct Pair {
 
 impl Pair {
     async fn start(error: Option<CallError>) -> Self {
-        let voters: BTreeMap<_, _> = (1..=2).map(|id| (NodeId(id), format!("node-{id}:1"))).collect();
         let (network, mut running) = (MemoryNetwork::default(), Vec::new());
-        for id in voters.keys() {
-            let (env, config) = (Env::memory(&network).unwrap(), NodeConfig::voter(*id, &voters));
+        for id in [1, 2].map(NodeId) {
+            let (env, config) = (Env::memory(&network).unwrap(), voter(id, 2));
             running.push(start(env, config, FencingToken(1)).await.unwrap());
         }
         let nodes: Vec<_> = running.iter().map(|node| LockHandle::new(node.handle())).collect();

@@ -5,6 +5,7 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use super::super::*;
+use super::voter;
 use super::{lock, send};
 use crate::error::RequestError;
 use crate::limits::HELD_LOCK_COST_BYTES;
@@ -40,12 +41,11 @@ impl Cluster {
     }
 
     async fn run(&mut self, id: NodeId) {
-        let voters: BTreeMap<_, _> = (1..=3).map(|id| (NodeId(id), format!("node-{id}:1"))).collect();
         let config = NodeConfig {
             state_bytes_max: LOCKS_MAX * LOCK_BYTES,
             owner_locks_max: self.owner_locks_max,
             lock_waiters_max: NonZeroUsize::new(2).unwrap(),
-            ..NodeConfig::voter(id, &voters)
+            ..voter(id, 3)
         };
         let node = start(self.worlds[&id].clone(), config, FencingToken(1)).await.unwrap();
         self.nodes.insert(id, node);
@@ -279,10 +279,9 @@ async fn a_full_session_takes_no_new_locks() {
 /// Symptom: of requests that came at the same moment, any number could wait.
 #[tokio::test]
 async fn a_line_has_a_limit_also_for_requests_at_the_same_moment() {
-    let voters = BTreeMap::from([(NodeId(1), "node-1:1".to_owned())]);
     let config = NodeConfig {
         lock_waiters_max: NonZeroUsize::new(2).unwrap(),
-        ..NodeConfig::voter(NodeId(1), &voters)
+        ..voter(NodeId(1), 1)
     };
     let world = Env::memory(&MemoryNetwork::default()).unwrap();
     let node = start(world, config, FencingToken(1)).await.unwrap();

@@ -21,11 +21,18 @@ use crate::network::MemoryNetwork;
 use crate::node::NodeFailure;
 use crate::types::{AcquisitionId, ClusterId, FencingToken, NodeId, Owner, PartitionId, Resource};
 
+/// The settings of node `id` in a cluster of `nodes` nodes.
+fn voter(id: NodeId, nodes: u64) -> NodeConfig {
+    NodeConfig::voter(
+        id,
+        &(1..=nodes).map(|id| (NodeId(id), format!("node-{id}:1"))).collect(),
+    )
+}
+
 /// Starts only the first node of a cluster of `nodes` nodes.
 async fn start_one_of(nodes: u64, first_token: FencingToken) -> (Node, LockHandle) {
-    let voters: BTreeMap<_, _> = (1..=nodes).map(|id| (NodeId(id), format!("node-{id}:1"))).collect();
     let world = Env::memory(&MemoryNetwork::default()).unwrap();
-    let config = NodeConfig::voter(NodeId(1), &voters);
+    let config = voter(NodeId(1), nodes);
     let node = start(world, config, first_token).await.unwrap();
     let locks = LockHandle::new(node.handle());
     (node, locks)
@@ -234,7 +241,7 @@ async fn a_lease_also_passes_while_the_machine_of_the_leader_is_suspended() {
         clock: Arc::clone(&clock) as Arc<dyn Clock>,
         ..Env::memory(&MemoryNetwork::default()).unwrap()
     };
-    let config = NodeConfig::voter(NodeId(1), &BTreeMap::from([(NodeId(1), "node-1:1".to_owned())]));
+    let config = voter(NodeId(1), 1);
     let node = start(world, config, FencingToken(1)).await.unwrap();
     let locks = LockHandle::new(node.handle());
     locks.node().wait_for_leader(PartitionId(0)).await.unwrap();
@@ -285,9 +292,8 @@ async fn the_first_token_of_a_cluster_can_be_chosen() {
 #[tokio::test]
 async fn the_first_token_of_existing_data_can_be_raised() {
     let world = Env::memory(&MemoryNetwork::default()).unwrap();
-    let voters = BTreeMap::from([(NodeId(1), "node-1:1".to_owned())]);
     for first in [1, 1_000].map(FencingToken) {
-        let config = NodeConfig::voter(NodeId(1), &voters);
+        let config = voter(NodeId(1), 1);
         let node = start(world.clone(), config, first).await.unwrap();
         let locks = LockHandle::new(node.handle());
         locks.node().wait_for_leader(PartitionId(0)).await.unwrap();

@@ -43,10 +43,9 @@ impl<const N: usize> Nodes<N> {
 
     async fn start() -> Self {
         let (clock, network) = (paused::clock(), MemoryNetwork::default());
-        let voters: BTreeMap<_, _> = (1..=N as u64).map(|id| (NodeId(id), format!("node-{id}:1"))).collect();
         let (mut nodes, mut disks) = (Vec::new(), Vec::new());
-        for &id in voters.keys() {
-            let (mut env, mut config) = (Env::memory(&network).unwrap(), NodeConfig::voter(id, &voters));
+        for id in (1..=N as u64).map(NodeId) {
+            let (mut env, mut config) = (Env::memory(&network).unwrap(), voter(id, N as u64));
             let disk = Arc::new(SlowDisk {
                 disk: env.disk,
                 clock: Arc::clone(&clock),

@@ -8,16 +8,12 @@ use crate::node::{Node, NodeHandle};
 
 const STEP: Duration = Duration::from_millis(20);
 
-fn config(id: NodeId) -> NodeConfig {
-    NodeConfig::voter(id, &(1..=3).map(|id| (NodeId(id), format!("node-{id}:1"))).collect())
-}
-
 async fn start_three(clock: &Arc<dyn Clock>) -> (BTreeMap<NodeId, Node>, BTreeMap<NodeId, Env>) {
     let (network, mut nodes, mut envs) = (MemoryNetwork::default(), BTreeMap::new(), BTreeMap::new());
     for id in (1..=3).map(NodeId) {
         let mut env = Env::memory(&network).unwrap();
         env.clock = Arc::clone(clock);
-        nodes.insert(id, start(env.clone(), config(id), FencingToken(1)).await.unwrap());
+        nodes.insert(id, start(env.clone(), voter(id, 3), FencingToken(1)).await.unwrap());
         envs.insert(id, env);
     }
     (nodes, envs)
@@ -49,7 +45,7 @@ async fn no_leader_gives_a_partition_back_to_a_node_that_stops() {
     };
     stopping.stop_after(after_hand_over).await;
 
-    let restarted = start(envs[&preferred].clone(), config(preferred), FencingToken(1));
+    let restarted = start(envs[&preferred].clone(), voter(preferred, 3), FencingToken(1));
     let _restarted = restarted.await.unwrap();
     clock.sleep(Duration::from_secs(5)).await;
     assert_eq!(leader(), Some(preferred), "after a restart, it leads again");
@@ -95,6 +91,6 @@ async fn a_node_that_has_just_learned_its_leader_is_not_needed() {
 
     nodes.remove(&id).unwrap().stop().await;
     clock.sleep(Duration::from_secs(3)).await;
-    let restarted = start(envs[&id].clone(), config(id), FencingToken(1)).await.unwrap();
+    let restarted = start(envs[&id].clone(), voter(id, 3), FencingToken(1)).await.unwrap();
     expect_not_needed(restarted.handle()).await;
 }
