@@ -111,6 +111,7 @@ mod start;
 mod ticker;
 mod view;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -122,7 +123,7 @@ use crate::map::TooOld;
 use crate::partition::Event;
 use crate::raft::Conflict;
 use crate::storage::StorageError;
-use crate::types::ClusterId;
+use crate::types::{ClusterId, list_nodes};
 
 pub use crate::config::{LogEngine, NodeConfig};
 pub use crate::env::Env;
@@ -305,11 +306,13 @@ impl Node {
 
 /// Returns whether it has warned.
 fn warn_if_needed_for_majority(node: &NodeHandle) -> bool {
-    let count = node.partitions_that_need_this_node();
+    let missing = node.missing_voters();
+    let count = missing.len();
     if count > 0 {
         tracing::warn!(
             count,
-            "partitions may have no majority without this node, and then grant no locks: other voters are down, are stopping, have a hung disk, or have not connected yet. See `kapu status`"
+            "partitions may have no majority without this node, and then grant no locks. These nodes are down, are stopping, have a hung disk, or have not connected yet: {}. See `kapu status`",
+            list_nodes(BTreeSet::from_iter(missing.iter().flatten()))
         );
     }
     count > 0

@@ -136,20 +136,27 @@ impl NodeHandle {
     /// of them, and do not count.
     #[must_use]
     pub fn partitions_that_need_this_node(&self) -> usize {
+        self.missing_voters().len()
+    }
+
+    /// The unavailable voters of each partition that [`Self::partitions_that_need_this_node`] counts.
+    pub(super) fn missing_voters(&self) -> Vec<Vec<NodeId>> {
         let (own, Inner { directory, inbound, .. }) = (self.id(), &*self.0);
         // `is_live` alone is too slow here. It stays true for two election timeouts after a node has stopped, and it is
         // false until the first heartbeat of a new node.
         let is_available = |node| inbound.has_stream_from(node) && directory.may_be_live(node);
-        let needs_this_node = |members: &Membership| {
-            members.has_vote(own)
+        let missing_in = |members: &Membership| {
+            let missing = Vec::from_iter(members.voters().filter(|node| *node != own && !is_available(*node)));
+            let needs_this_node = members.has_vote(own)
                 && members.reached(|node| node != own)
-                && !members.reached(|node| node != own && is_available(node))
+                && !members.reached(|node| node != own && !missing.contains(&node));
+            needs_this_node.then_some(missing)
         };
         let replicas = self.status().partitions;
         replicas
             .iter()
-            .filter(|replica| needs_this_node(&replica.membership))
-            .count()
+            .filter_map(|replica| missing_in(&replica.membership))
+            .collect()
     }
 
     /// The latest cluster map that this node has.

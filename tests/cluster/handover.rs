@@ -105,6 +105,10 @@ async fn a_node_that_the_majority_needs_warns_when_it_stops() {
     assert_eq!(cluster.terminate(NodeId(2)).await, Some(0));
     let log = cluster.log(NodeId(2));
     assert!(log.contains("no majority without this node"), "{log}");
+    assert!(
+        log.contains(" 3. See `kapu status`"),
+        "it names the missing node: {log}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
