@@ -96,8 +96,8 @@ pub enum PartitionCommand {
   kapu partition transfer 0 --to 2
 
 The cluster distributes the leaders over the nodes by itself. A leader that was chosen
-with this command stays until it loses the leadership. Exits with 0 when the node leads,
-and with 70 if the transfer has started but the node does not lead after --timeout.")]
+with this command stays until it loses the leadership. Exits with 0 when the node leads.
+After --timeout, exits with 69 if the transfer could not start, and otherwise with 70.")]
     Transfer {
         /// The number of the partition, or `system`
         #[arg(value_name = "PARTITION")]
