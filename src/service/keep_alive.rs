@@ -14,7 +14,7 @@ use crate::types::{FencingToken, Identity, PartitionId, Resource};
 pub type Part = (PartitionId, Command, OutcomeCallback);
 
 /// Splits a request for `holds`. `reply` is called when all parts have an outcome. Its positions are those in `holds`.
-/// If no part succeeds, it gets the first error.
+/// If no part succeeds, it gets the first error that is not definite, or else the first error.
 pub fn split(
     holds: Vec<(Resource, FencingToken)>,
     (ttl_ms, by): (u64, Identity),
@@ -79,6 +79,8 @@ impl Answer {
             Ok(outcome) => unreachable!("a keep-alive has its own outcome, and not {outcome:?}"),
             Err(error) => {
                 self.failed.extend(places);
+                // A definite error would promise that no part has taken effect.
+                self.error.take_if(|first| first.is_definite() && !error.is_definite());
                 self.error.get_or_insert(error);
             }
         }
@@ -151,5 +153,13 @@ mod tests {
         assert_eq!(answer([kept(&[]), Err(RequestError::Stopping)]), Ok(expected));
         let errors = [RequestError::Expired, RequestError::Stopping].map(Err);
         assert_eq!(answer(errors), Err(RequestError::Expired));
+    }
+
+    /// Symptom: REST replied "The call had no effect", but one of two leases was prolonged by an hour.
+    #[test]
+    fn the_result_is_unknown_if_any_part_may_have_taken_effect() {
+        let (refused, unknown) = (Err(RequestError::Expired), Err(RequestError::Unknown("lost")));
+        assert_eq!(answer([refused.clone(), unknown.clone()]), unknown);
+        assert_eq!(answer([unknown.clone(), refused]), unknown);
     }
 }
