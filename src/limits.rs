@@ -19,6 +19,8 @@ pub const OWNER_BYTES_MAX: usize = 256;
 pub const IDENTITY_BYTES_MAX: usize = 64;
 /// The maximum length of the information that an owner gives about itself, in bytes.
 pub const INFO_BYTES_MAX: usize = 4 * 1024;
+/// A session may have this much information, even if `--info-bytes-max` is lower. Leases of etcd store a number there.
+pub const SESSION_INFO_BYTES_RESERVED: usize = u64::MAX.ilog10() as usize + 1;
 /// The maximum number of holders of one lock. If it is reached, further ones wait in its line.
 pub const PERMITS_MAX: u32 = 1024;
 /// The default and the maximum of `--session-locks-max`. One renewal changes all holds and waiters of a session.

@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 use crate::config::NodeConfig;
 use crate::error::{NotLeader, PartitionError, RequestError};
 use crate::hlc::Hlc;
+use crate::limits;
 use crate::lock::{Bookmark, Command, Event, Outcome, Query, Request, WatchRequest, WatchedEvent};
 use crate::node::NodeHandle;
 use crate::partition::watches::KeptEvent;
@@ -211,17 +212,18 @@ fn timeout_max(command: &Command) -> Duration {
 
 /// Checks the limits that depend only on the command.
 fn check_limits(command: &Command, config: &NodeConfig) -> Result<(), InvalidInput> {
-    let info = match command {
+    let (resource, info) = match command {
         Command::Lock(wanted) if wanted.permits != Permits::SHARED && wanted.permits.0 > config.permits_max => {
             return Err(InvalidInput::PermitsAboveSetting(config.permits_max));
         }
-        Command::Lock(wanted) => &wanted.info,
-        Command::SetInfo { info, .. } => info,
+        Command::Lock(wanted) => (&wanted.resource, &wanted.info),
+        Command::SetInfo { resource, info, .. } => (resource, info),
         _ => return Ok(()),
     };
-    match info.as_str().len() > config.info_bytes_max {
-        true => Err(InvalidInput::InfoAboveSetting(config.info_bytes_max)),
-        false => Ok(()),
+    match info.as_str().len() {
+        bytes if bytes <= config.info_bytes_max => Ok(()),
+        ..=limits::SESSION_INFO_BYTES_RESERVED if resource.is_session() => Ok(()),
+        _ => Err(InvalidInput::InfoAboveSetting(config.info_bytes_max)),
     }
 }
 

@@ -33,6 +33,7 @@ def test_permits(node):
 
 def test_information(node):
     assert "--info-bytes-max" in lock(node, "b", info="123456").text
+    assert [lock(node, ".session/0/b", "z", info="1" * size).status_code for size in (21, 20)] == [400, 200]
     token = lock(node, "b", info="12345").json()["fencing_token"]
     assert node.post("/v1/set-info", resource="b", owner="x", fencing_token=token, info="123456").status_code == 400
 
