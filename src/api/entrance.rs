@@ -156,8 +156,8 @@ impl Entrance {
         self.port.backend.cluster()
     }
 
-    pub fn clock(&self) -> &dyn Clock {
-        &*self.port.options.clock
+    pub fn clock(&self) -> &Arc<dyn Clock> {
+        &self.port.options.clock
     }
 
     /// The URL of the node with this client address.

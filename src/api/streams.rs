@@ -6,13 +6,14 @@
 use std::future::ready;
 use std::sync::Arc;
 
+use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
-use futures_util::{Stream, StreamExt as _};
+use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::clock::BoxFuture;
+use crate::clock::{BoxFuture, Clock};
 use crate::env::Spawn;
 use crate::limits;
 use crate::server::ConnectionState;
@@ -61,6 +62,43 @@ pub fn answer_each<R, T: Send + 'static, F: Future<Output = Result<T, Status>> +
     requests: impl Stream<Item = Result<R, Status>>,
     answer: impl Fn(R) -> F,
 ) -> impl Stream<Item = Result<T, Status>> {
+    answer_up_to(limits::STREAM_REQUESTS_MAX, task, connection, requests, answer)
+}
+
+/// Like [`answer_each`], but a slow request makes room for the next one. etcd's protocol cannot refuse a single
+/// keep-alive. So those that wait for a leader would fill the stream, and the leases of healthy partitions would end.
+pub fn answer_keep_alives<R, T: Send + 'static, F: Future<Output = Result<T, Status>> + Send + 'static>(
+    task: StreamTask,
+    connection: ConnectionState,
+    clock: Arc<dyn Clock>,
+    requests: impl Stream<Item = Result<R, Status>>,
+    answer: impl Fn(R) -> F,
+) -> impl Stream<Item = Result<T, Status>> {
+    let slots = Arc::new(Semaphore::new(limits::STREAM_REQUESTS_MAX));
+    let requests = requests.and_then(move |request| Arc::clone(&slots).acquire_owned().map(|slot| Ok((request, slot))));
+    let answer = move |(request, slot)| {
+        let (work, is_slow) = (Box::pin(answer(request)), clock.sleep(limits::KEEP_ALIVE_SLOW_AFTER));
+        async {
+            match select(work, is_slow).await {
+                // The reply keeps the slot until the client reads it.
+                Either::Left((reply, _)) => Ok((reply?, Some(slot))),
+                Either::Right(((), work)) => {
+                    drop(slot);
+                    Ok((work.await?, None))
+                }
+            }
+        }
+    };
+    answer_up_to(limits::STREAM_KEEP_ALIVES_MAX, task, connection, requests, answer).map_ok(|(reply, _slot)| reply)
+}
+
+fn answer_up_to<R, T: Send + 'static, F: Future<Output = Result<T, Status>> + Send + 'static>(
+    requests_max: usize,
+    task: StreamTask,
+    connection: ConnectionState,
+    requests: impl Stream<Item = Result<R, Status>>,
+    answer: impl Fn(R) -> F,
+) -> impl Stream<Item = Result<T, Status>> {
     let (own, shared) = (Arc::new(Semaphore::new(1)), connection.stream_permits());
     let admit = move |request: Result<R, Status>| {
         let take = |permits: &Arc<Semaphore>| Arc::clone(permits).try_acquire_owned().ok();
@@ -88,7 +126,7 @@ pub fn answer_each<R, T: Send + 'static, F: Future<Output = Result<T, Status>> +
         // The error is the last item, so there is room for it.
         ready(request.map_err(|error| broken.try_send(error)).ok())
     });
-    let replies = readable.map(start).buffer_unordered(limits::STREAM_REQUESTS_MAX);
+    let replies = readable.map(start).buffer_unordered(requests_max);
     replies.chain(ReceiverStream::new(error).map(Err))
 }
 
@@ -101,9 +139,10 @@ fn too_many() -> Status {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::{FutureExt as _, stream};
+    use futures_util::stream;
 
     use super::*;
+    use crate::clock::paused;
     use crate::env::TokioSpawn;
 
     /// The replies of the only stream of a connection.
@@ -190,6 +229,41 @@ mod tests {
         second.send(2).unwrap();
         assert_eq!(Box::pin(replies).next().await.unwrap().unwrap(), 2);
         first.closed().await;
+    }
+
+    /// The replies to `count` keep-alives, of which the first `hung` never end.
+    fn keep_alives(count: usize, hung: usize) -> impl Stream<Item = usize> + Unpin {
+        let answer = move |number| async move {
+            if number < hung {
+                std::future::pending::<()>().await;
+            }
+            Ok(number)
+        };
+        let (task, requests) = (StreamTask::start(&TokioSpawn), stream::iter((0..count).map(Ok)));
+        let replies = answer_keep_alives(task, ConnectionState::default(), paused::clock(), requests, answer);
+        Box::pin(replies.map(Result::unwrap))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_keep_alives_have_a_higher_limit() {
+        let limit = limits::STREAM_KEEP_ALIVES_MAX;
+        for (hung, expected) in [(limit - 1, Some(limit - 1)), (limit, None)] {
+            let timeout = paused::clock().sleep(100 * limits::KEEP_ALIVE_SLOW_AFTER);
+            assert_eq!(keep_alives(hung + 1, hung).take_until(timeout).next().await, expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_reads_slowly_does_not_get_the_higher_limit() {
+        let (connection, clock) = (ConnectionState::default(), paused::clock());
+        let (task, permits) = (StreamTask::start(&TokioSpawn), connection.stream_permits());
+        let replies = answer_keep_alives(task, connection, clock.clone(), stream::repeat(Ok(())), async |()| {
+            Ok(())
+        });
+        let pause = |_| clock.sleep(2 * limits::KEEP_ALIVE_SLOW_AFTER);
+        let mut replies = Box::pin(replies);
+        replies.by_ref().take(10).for_each(pause).await;
+        assert!(limits::CONNECTION_STREAM_REQUESTS_MAX - permits.available_permits() < limits::STREAM_REQUESTS_MAX);
     }
 
     /// Symptom: after a request of Kahuna that was too large, earlier callers held locks and were not told.

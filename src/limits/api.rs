@@ -68,7 +68,12 @@ pub const WATCHED_PARTITIONS_MAX: usize = PIPELINE_WAITERS_MAX;
 pub const WATCH_WEIGHT_MIN: u32 = 16;
 /// The maximum number of requests in progress in one stream of Kahuna or etcd. At the limit, the stream is not read.
 pub const STREAM_REQUESTS_MAX: usize = 256;
-/// The same for all these streams of one connection, without the first request of each. Above it, a stream ends.
+/// A keep-alive of etcd that takes longer is slow, and no longer counts towards [`STREAM_REQUESTS_MAX`].
+pub const KEEP_ALIVE_SLOW_AFTER: Duration = Duration::from_millis(100);
+/// The maximum number of keep-alives in progress in one stream, with the slow ones. At the limit, it is not read.
+pub const STREAM_KEEP_ALIVES_MAX: usize = CONNECTION_STREAM_REQUESTS_MAX / 2;
+/// The maximum number of requests in progress in all streams of Kahuna and etcd on one connection, without the first
+/// request of each. Above it, a stream ends.
 pub const CONNECTION_STREAM_REQUESTS_MAX: usize = 16 * 1024;
 /// The maximum number of requests in a stream of Kahuna that wait to reach a leader. Further ones get `MustRetry`.
 pub const BATCH_LEADER_WAITERS_MAX: usize = STREAM_REQUESTS_MAX / 2;

@@ -6,8 +6,9 @@ const _: () = {
     assert!(HELD_LOCK_COST_BYTES <= WAITER_COST_BYTES);
     // After a change of leader, all waiters of a client repeat their requests at once.
     assert!(PIPELINE_WAITERS_MAX * 2 <= PENDING_REQUESTS_MAX);
-    // One stream of keep-alives cannot use up the permits of its connection. One connection leaves room for others.
+    // One stream of keep-alives cannot use up the permits of its connection, unless they are slow.
     assert!(STREAM_REQUESTS_MAX * LEASE_REQUESTS_MAX <= CONNECTION_LEASE_REQUESTS_MAX);
+    // One connection leaves room for others.
     let streams = CONNECTION_STREAMS_MAX as usize + CONNECTION_STREAM_REQUESTS_MAX + CONNECTION_LEASE_REQUESTS_MAX;
     assert!(streams + 2 * PIPELINE_REQUESTS_MAX <= FORWARDED_REQUESTS_MAX);
     // A few connections that leak streams do not limit the others.

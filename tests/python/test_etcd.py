@@ -1,9 +1,11 @@
 """The services of etcd through generated stubs. tests/cluster/etcd.rs has most of their tests."""
 
+import json
+
 import grpc
 from etcd import lease_pb2, lease_pb2_grpc, lock_pb2, lock_pb2_grpc
 
-from nodes import LONG_MS, TIMEOUT, Cluster, poll
+from nodes import LONG_MS, TIMEOUT, Cluster, kapu, poll
 
 
 def wait_for_held_locks(node, channel, name, count):
@@ -98,3 +100,35 @@ def test_only_the_cluster_that_a_call_names_grants_the_lock(follower, name):
         assert follower.holder(name) is None
         granted = lock(follower.status()["cluster_id"]).result()
         assert granted.header.revision == follower.holder(name)["fencing_token"]
+
+
+def test_a_low_limit_for_information_does_not_break_leases(tmp_path):
+    """Symptom: a lease could not store its ttl, or a token that had grown after a recovery."""
+    with Cluster(tmp_path, ["--info-bytes-max", 1, "--first-token", 2**50]) as cluster:
+        with cluster.nodes[0].channel() as channel:
+            lease = lease_pb2_grpc.LeaseStub(channel).LeaseGrant(lease_pb2.LeaseGrantRequest(TTL=600), timeout=TIMEOUT)
+            # These names are in several partitions.
+            for name in "abcdefgh":
+                request = lock_pb2.LockRequest(name=name.encode(), lease=lease.ID)
+                assert lock_pb2_grpc.LockStub(channel).Lock(request, timeout=TIMEOUT).header.revision >= 2**50
+
+
+def test_keep_alives_without_a_leader_do_not_fill_a_stream(tmp_path):
+    """Symptom: the stream was not read until it failed, and the leases of healthy partitions ended."""
+    with Cluster(tmp_path, *[["--replication", 1]] * 3, partitions=3) as cluster, cluster.nodes[0].channel() as channel:
+
+        def voters():
+            listed = kapu("partition", "list", "--output", "json", "--endpoints", cluster.nodes[0].address)
+            # A warning may follow the JSON.
+            rows = json.loads(listed.splitlines()[0])["partitions"]
+            return [[member["node"] for member in row["members"]] for row in rows if row["partition"] < 3]
+
+        placed = poll(voters, lambda voters: sorted(voters) == [[1], [2], [3]])
+        # The partition of a lease is its id modulo 3.
+        healthy, lost = 3 + placed.index([1]), 3 + placed.index([3])
+        leases = lease_pb2_grpc.LeaseStub(channel)
+        leases.LeaseGrant(lease_pb2.LeaseGrantRequest(ID=healthy, TTL=600), timeout=TIMEOUT)
+        cluster.nodes[2].kill()
+        requests = [lease_pb2.LeaseKeepAliveRequest(ID=lease) for lease in [lost] * 300 + [healthy]]
+        reply = next(leases.LeaseKeepAlive(iter(requests), timeout=TIMEOUT))
+        assert (reply.ID, reply.TTL) == (healthy, 600)

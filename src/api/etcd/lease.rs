@@ -7,7 +7,7 @@ use super::pb::etcdserverpb as pb;
 use super::{Etcd, EtcdApi, Reply, lease_not_found, status_of};
 use crate::api::entrance::Replies;
 use crate::api::large_replies::LargeReply;
-use crate::api::streams::answer_each;
+use crate::api::streams::answer_keep_alives;
 use crate::client::proxy::LeaseId;
 use crate::limits::{self, ETCD_LIST_ITEMS_MAX};
 
@@ -108,8 +108,8 @@ impl pb::lease_server::Lease for EtcdApi {
         let etcd = Etcd::of(&requests);
         let entrance = etcd.entrance.clone();
         let renew = move |request: pb::LeaseKeepAliveRequest| etcd.clone().renew(request.id);
-        let connection = entrance.connection.clone();
-        let renewals = answer_each(entrance.stream_task(), connection, requests.into_inner(), renew);
+        let (connection, clock) = (entrance.connection.clone(), entrance.clock().clone());
+        let renewals = answer_keep_alives(entrance.stream_task(), connection, clock, requests.into_inner(), renew);
         Ok(Response::new(entrance.replies(renewals)))
     }
 
