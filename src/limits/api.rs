@@ -59,6 +59,9 @@ pub const PLACES_KEPT_MAX: usize = PIPELINE_WAITERS_MAX;
 /// Above this number of places, a `Lock` of etcd first reads from its partition. So calls to a partition without a
 /// leader cannot take all places.
 pub const PLACES_UNCHECKED_MAX: usize = PLACES_KEPT_MAX / 16;
+/// A revocation of a lease takes a place, so that it can continue after its call was cancelled. If this many places are
+/// taken, it takes none, and ends with its call. So revocations that wait for a leader cannot take all places.
+pub const PLACES_FOR_REVOCATIONS_MAX: usize = PLACES_KEPT_MAX / 4;
 /// The maximum number of waiting requests of all REST watches at one node. A watch has one in each partition that it
 /// watches. Above it, a new watch is refused. The pipeline to a leader takes as many; if other watches also use it,
 /// some are retried.

@@ -10,11 +10,11 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 
 fn proxy_of(client: Client, partitions: u32) -> Proxy {
-    proxy_until(CancellationToken::new(), client, partitions)
+    proxy_with(CancellationToken::new(), 0, client, partitions)
 }
 
-fn proxy_until(stop: CancellationToken, client: Client, partitions: u32) -> Proxy {
-    let places = Semaphore::new(kapu::limits::PLACES_KEPT_MAX).into();
+fn proxy_with(stop: CancellationToken, places_taken: usize, client: Client, partitions: u32) -> Proxy {
+    let places = Semaphore::new(kapu::limits::PLACES_KEPT_MAX - places_taken).into();
     Proxy::new(
         client,
         partitions,
@@ -38,7 +38,7 @@ impl Setup {
     fn with_lost_attempt() -> (Self, FencingToken, Request) {
         let (mut executor, cluster, client) = setup();
         let stop = CancellationToken::new();
-        let proxy = proxy_until(stop.clone(), client, 1);
+        let proxy = proxy_with(stop.clone(), 0, client, 1);
         let own = proxy.clone();
         let lease = executor.block_on(async move { own.grant(600_000).await }).unwrap();
         cluster.lock().faults.request_lost = 100;
@@ -148,6 +148,15 @@ fn a_slow_grant_needs_one_attempt() {
     assert_eq!(cluster.lock().attempts.len(), 1);
 }
 
+async fn lease_with_many_locks(proxy: &Proxy) -> LeaseId {
+    let lease = proxy.grant(600_000).await.unwrap();
+    for number in 0..100 {
+        let resource = Resource::new(&number.to_string()).unwrap();
+        proxy.lock(lease, resource, Info::default()).await.unwrap().unwrap();
+    }
+    lease
+}
+
 /// Symptom: `LeaseTimeToLive` waited for one partition after the other.
 #[test]
 fn the_sessions_of_a_lease_are_read_at_the_same_time() {
@@ -155,15 +164,47 @@ fn the_sessions_of_a_lease_are_read_at_the_same_time() {
     let (world, cluster) = (executor.world.clone(), Cluster::new(&executor.world, 32, 1));
     let proxy = proxy_of(client(&world, &cluster, 1), 32);
     executor.block_on(async move {
-        let lease = proxy.grant(600_000).await.unwrap();
-        for number in 0..100 {
-            let resource = Resource::new(&number.to_string()).unwrap();
-            proxy.lock(lease, resource, Info::default()).await.unwrap().unwrap();
-        }
+        let lease = lease_with_many_locks(&proxy).await;
         let (began, round_trip) = (world.now(), cluster.lock().latency * 2);
         assert!(proxy.time_to_live(lease).await.unwrap().unwrap().expires_in_ms > 0);
         assert_eq!(world.now() - began, round_trip * 4);
     });
+}
+
+/// Cancels the revocation of a lease with locks in all of its partitions after some time. Returns the share of the
+/// holds that remain, in percent.
+fn percent_held_after_cancelled_revocation(places_taken: usize, half_round_trips: u32) -> usize {
+    let mut executor = Executor::new();
+    let (world, cluster) = (executor.world.clone(), Cluster::new(&executor.world, 4, 1));
+    let proxy = proxy_with(CancellationToken::new(), places_taken, client(&world, &cluster, 1), 4);
+    executor.block_on(async move {
+        let lease = lease_with_many_locks(&proxy).await;
+        let (held, latency) = (cluster.held(), cluster.lock().latency);
+        tokio::select! {
+            biased;
+            revoked = proxy.revoke(lease) => assert!(revoked.unwrap()),
+            () = world.sleep(latency * half_round_trips) => {}
+        }
+        world.sleep(ms(1_000)).await;
+        (100 * cluster.held()).div_ceil(held)
+    })
+}
+
+/// Symptom: a client ended during its `LeaseRevoke`, and some of its locks stayed held for the whole ttl.
+#[test]
+fn a_revocation_continues_after_its_first_read() {
+    assert_eq!(percent_held_after_cancelled_revocation(0, 1), 100);
+    for time in 3..16 {
+        assert_eq!(percent_held_after_cancelled_revocation(0, time), 0, "{time}");
+    }
+}
+
+#[test]
+fn a_revocation_at_a_crowded_node_works_but_ends_with_its_call() {
+    let limit = kapu::limits::PLACES_FOR_REVOCATIONS_MAX;
+    assert_eq!(percent_held_after_cancelled_revocation(limit - 1, 3), 0);
+    assert_eq!(percent_held_after_cancelled_revocation(limit, 3), 100);
+    assert_eq!(percent_held_after_cancelled_revocation(limit, 100), 0);
 }
 
 const SESSION: &str = ".session/0/s";

@@ -38,16 +38,19 @@ struct Lease<'a> {
 /// Uses one lease after the other, until the workload stops.
 pub async fn run(common: Arc<Common>, number: u64, mut stopped: watch::Receiver<bool>) {
     let mut actor = Actor::numbered(common, FIRST + number, stopped.clone());
-    let places = Semaphore::new(kapu::limits::PLACES_KEPT_MAX).into();
+    let places = Arc::new(Semaphore::new(kapu::limits::PLACES_KEPT_MAX));
     let proxy = Proxy::new(
         actor.client.clone(),
         actor.common.setting.partitions,
         Identity::default(),
-        places,
+        Arc::clone(&places),
         Semaphore::new(kapu::limits::CONNECTION_LEASE_REQUESTS_MAX).into(),
         CancellationToken::new(),
     );
     loop {
+        // At a crowded node, a revocation has no task of its own. Only then can `use_lease` pause it.
+        let crowd = u32::try_from(kapu::limits::PLACES_FOR_REVOCATIONS_MAX).expect("the limit is small");
+        let _taken = actor.sometimes(70).then(|| places.try_acquire_many(crowd));
         tokio::select! {
             biased;
             _ = stopped.wait_for(|stopped| *stopped) => return,

@@ -24,6 +24,7 @@
 //! session. Exception: if that call fails or is cancelled before it reads the mark, the session stays until its ttl
 //! ends, and a delayed `Lock` can take a lock with it.
 
+mod closing;
 mod opening;
 mod records;
 #[cfg(test)]
@@ -35,9 +36,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use super::Proxy;
+use super::{Proxy, STOPPING};
 use crate::client::{ClientError, List};
 use crate::limits;
 use crate::lock::{Acquire, Command, HoldId, ListRange, Listed, Outcome, Request};
@@ -212,17 +213,6 @@ impl Proxy {
         refusal.map_or(Ok(Some(ttl_ms)), Err)
     }
 
-    /// Ends a lease with all its locks. Returns false if it does not exist.
-    pub async fn revoke(&self, id: LeaseId) -> Result<bool, ClientError> {
-        // After a recovery, the lease counts as missing, and its id stays in use. If this freed the id, the old links
-        // would end the next lease with that id.
-        let Some(lease) = self.lease(id).await? else {
-            return Ok(false);
-        };
-        self.close_all(id, lease.home).await?;
-        Ok(true)
-    }
-
     /// Waits in line until the lease holds the lock, and returns the token. `None` if the lease has ended. If this
     /// fails or is dropped, the lease leaves the line, and frees the lock unless another call has returned it.
     /// But a node that is cut off may not learn in time that its client has cancelled the call.
@@ -360,33 +350,6 @@ impl Proxy {
         Ok(matches!(self.command(extend).await?, Outcome::Extended { .. }))
     }
 
-    /// Closes the home session last, so that a retry still finds the others.
-    async fn close_all(&self, id: LeaseId, home: Session) -> Result<(), ClientError> {
-        if self.partitions > 1 {
-            let mark = Command::SetInfo {
-                resource: self.session(id, home.partition),
-                owner: id.session_owner(home.partition),
-                fencing_token: home.token,
-                info: Home::Closing.encode(),
-            };
-            self.command(mark).await?;
-        }
-        let Links { ready, unready } = self.links(id, home).await?.unwrap_or_default();
-        let mut others = unready;
-        others.extend(ready.iter().map(|session| session.partition));
-        try_send_each(&self.lease_permits, others, |other| self.close_other(id, home, other)).await?;
-        self.close(id, home.partition, HoldId::Token(home.token)).await
-    }
-
-    async fn close_other(&self, id: LeaseId, home: Session, partition: PartitionId) -> Result<(), ClientError> {
-        self.close(id, partition, HoldId::Acquisition(home.acquisition())).await
-    }
-
-    async fn close(&self, id: LeaseId, partition: PartitionId, hold: HoldId) -> Result<(), ClientError> {
-        let (resource, owner) = (self.session(id, partition), id.session_owner(partition));
-        self.command(Command::Unlock { resource, owner, hold }).await.map(drop)
-    }
-
     /// The selected holds of some partitions, each with its prefix. Stops at `count_max + 1`.
     async fn scan<T>(
         &self,
@@ -412,6 +375,27 @@ impl Proxy {
             }
         }
         Ok(found)
+    }
+
+    /// Runs `steps` in a task, which continues if the caller is dropped. It keeps the permit of a place until its end.
+    async fn run_to_end<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        permit: OwnedSemaphorePermit,
+        steps: impl Future<Output = Result<T, ClientError>> + Send + 'static,
+    ) -> Result<T, ClientError> {
+        let (sender, receiver) = oneshot::channel();
+        let task = async move {
+            let result = steps.await;
+            drop(permit);
+            // The send fails if the caller has gone.
+            let _ = sender.send(result);
+        };
+        self.client.env().spawn.spawn(name, Box::pin(task));
+        let stopped = |_| ClientError::Unknown {
+            last: STOPPING.to_owned(),
+        };
+        receiver.await.map_err(stopped)?
     }
 
     async fn command(&self, command: Command) -> Result<Outcome, ClientError> {

@@ -131,11 +131,14 @@ impl Proxy {
     /// If many places are taken, reads `name`, which fails if its partition has no leader. The call then takes no
     /// place. A cancelled call would keep its place until that partition replies.
     pub(super) async fn check_leader_if_crowded(&self, name: &Resource) -> Result<(), ClientError> {
-        let taken = limits::PLACES_KEPT_MAX.saturating_sub(self.places.available_permits());
-        if taken >= limits::PLACES_UNCHECKED_MAX {
+        if self.places_taken() >= limits::PLACES_UNCHECKED_MAX {
             self.client.holder(name.as_str()).await?;
         }
         Ok(())
+    }
+
+    pub(super) fn places_taken(&self) -> usize {
+        limits::PLACES_KEPT_MAX.saturating_sub(self.places.available_permits())
     }
 
     /// Counts a place that ends by itself after `lease`.

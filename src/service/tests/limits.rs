@@ -5,8 +5,7 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use super::super::*;
-use super::voter;
-use super::{lock, send};
+use super::{lock, send, voter};
 use crate::error::RequestError;
 use crate::limits::HELD_LOCK_COST_BYTES;
 use crate::lock::{Acquire, Command, HoldId, Outcome, Query, Request};

@@ -1,7 +1,5 @@
 //! Opens the session of a lease in another partition than its home. [`super`] explains the order of the steps.
 
-use tokio::sync::oneshot;
-
 use super::records::{decode_link, encode_link};
 use super::{LeaseId, LeaseStatus, Session, granted, valid_ttl};
 use crate::client::ClientError;
@@ -29,16 +27,9 @@ impl Proxy {
         // The other steps must not end with their caller. They could leave a session that no revocation finds, or a
         // link whose session the next keep-alive must create. So they run in a task, which counts as a waiter. Both
         // partitions have just replied, so few of these tasks wait for a leader.
-        let (proxy, permit, (sender, result)) = (self.clone(), self.place_permit()?, oneshot::channel());
-        let steps = async move {
-            let is_open = proxy.link_session(id, home, partition, link).await;
-            drop(permit);
-            // The send fails if the caller has gone.
-            let _ = sender.send(is_open);
-        };
-        self.client.env().spawn.spawn("open a session", Box::pin(steps));
-        let stopped = |_| ClientError::NotNow("this node is stopping".to_owned());
-        result.await.map_err(stopped)?
+        let proxy = self.clone();
+        let steps = async move { proxy.link_session(id, home, partition, link).await };
+        self.run_to_end("open a session", self.place_permit()?, steps).await
     }
 
     /// Concurrent calls send the same requests, so each of them can complete the work of another one.

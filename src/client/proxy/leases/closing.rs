@@ -1,0 +1,67 @@
+//! Ends a lease in all its partitions. [`super`] explains the order of the steps.
+
+use super::records::Home;
+use super::{LeaseId, Links, Session, try_send_each};
+use crate::client::ClientError;
+use crate::client::proxy::Proxy;
+use crate::limits;
+use crate::lock::{Command, HoldId};
+use crate::types::PartitionId;
+
+impl Proxy {
+    /// Ends a lease with all its locks. Returns false if it does not exist.
+    ///
+    /// After its first read, it continues even if it is dropped, unless the node is stopping or has many waiters.
+    /// That read must end with the call: later, it could find a new lease with the same id.
+    pub async fn revoke(&self, id: LeaseId) -> Result<bool, ClientError> {
+        // After a recovery, the lease counts as missing, and its id stays in use. If this freed the id, the old links
+        // would end the next lease with that id.
+        let Some(lease) = self.lease(id).await? else {
+            return Ok(false);
+        };
+        let proxy = self.clone();
+        let steps = async move { proxy.close_all(id, lease.home).await };
+        match self
+            .place_permit()
+            .ok()
+            .filter(|_| self.places_taken() <= limits::PLACES_FOR_REVOCATIONS_MAX)
+        {
+            Some(permit) => self.run_to_end("revoke a lease", permit, steps).await?,
+            // A revocation frees locks and places, so no limit may refuse it.
+            None => steps.await?,
+        }
+        Ok(true)
+    }
+
+    /// Closes the home session last, so that a retry still finds the others.
+    pub(super) async fn close_all(&self, id: LeaseId, home: Session) -> Result<(), ClientError> {
+        if self.partitions > 1 {
+            let mark = Command::SetInfo {
+                resource: self.session(id, home.partition),
+                owner: id.session_owner(home.partition),
+                fencing_token: home.token,
+                info: Home::Closing.encode(),
+            };
+            self.command(mark).await?;
+        }
+        let Links { ready, unready } = self.links(id, home).await?.unwrap_or_default();
+        let mut others = unready;
+        others.extend(ready.iter().map(|session| session.partition));
+        try_send_each(&self.lease_permits, others, |other| self.close_other(id, home, other)).await?;
+        self.close(id, home.partition, HoldId::Token(home.token)).await
+    }
+
+    pub(super) async fn close_other(
+        &self,
+        id: LeaseId,
+        home: Session,
+        partition: PartitionId,
+    ) -> Result<(), ClientError> {
+        self.close(id, partition, HoldId::Acquisition(home.acquisition())).await
+    }
+
+    async fn close(&self, id: LeaseId, partition: PartitionId, hold: HoldId) -> Result<(), ClientError> {
+        let (resource, owner) = (self.session(id, partition), id.session_owner(partition));
+        self.command(Command::Unlock { resource, owner, hold }).await.map(drop)
+    }
+}
