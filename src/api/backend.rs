@@ -36,6 +36,10 @@ pub trait Backend: Send + Sync + 'static {
     fn leader_address(&self, _partition: PartitionId) -> Option<String> {
         None
     }
+    /// Whether the node knows where to send the requests of a partition. Always true if it does not forward them.
+    fn knows_leader(&self, _partition: PartitionId) -> bool {
+        true
+    }
     /// The recent requests per second in each partition.
     fn loads(&self) -> Vec<u64> {
         Vec::new()
@@ -124,6 +128,10 @@ impl Backend for Forwarder {
 
     fn leader_address(&self, partition: PartitionId) -> Option<String> {
         Self::leader_address(self, partition)
+    }
+
+    fn knows_leader(&self, partition: PartitionId) -> bool {
+        self.own().node().leader(partition).is_some()
     }
 
     fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {

@@ -28,7 +28,7 @@ use crate::server::ConnectionState;
 use crate::service::{OutcomeCallback, TIMEOUT_DEFAULT};
 use crate::status::NodeStatus;
 use crate::trace;
-use crate::types::{ClusterId, NodeId, Resource, Term};
+use crate::types::{ClusterId, NodeId, PartitionId, Resource, Term};
 use crate::wire::timeout_for_node;
 
 /// The header or metadata with the client address of the leader.
@@ -134,6 +134,10 @@ impl Entrance {
     /// Each known client may read the metrics, because they name no lock.
     pub fn exporter(&self) -> Option<&Exporter> {
         self.port.options.exporter.as_deref()
+    }
+
+    pub fn knows_leader(&self, partition: PartitionId) -> bool {
+        self.port.backend.knows_leader(partition)
     }
 
     pub fn loads(&self) -> Vec<u64> {

@@ -40,7 +40,9 @@ impl Setup {
         let stop = CancellationToken::new();
         let proxy = proxy_with(stop.clone(), 0, client, 1);
         let own = proxy.clone();
-        let lease = executor.block_on(async move { own.grant(600_000).await }).unwrap();
+        let lease = executor
+            .block_on(async move { own.grant(600_000, |_| true).await })
+            .unwrap();
         cluster.lock().faults.request_lost = 100;
         let (world, healed) = (executor.world.clone(), cluster.clone());
         let heal = async move {
@@ -137,7 +139,7 @@ fn a_slow_grant_needs_one_attempt() {
     let proxy = proxy_of(client, 1);
     let grant = || {
         let proxy = proxy.clone();
-        async move { proxy.grant(600_000).await }
+        async move { proxy.grant(600_000, |_| true).await }
     };
     // The client finds the cluster and its leader.
     executor.block_on(grant()).unwrap();
@@ -149,7 +151,7 @@ fn a_slow_grant_needs_one_attempt() {
 }
 
 async fn lease_with_many_locks(proxy: &Proxy) -> LeaseId {
-    let lease = proxy.grant(600_000).await.unwrap();
+    let lease = proxy.grant(600_000, |_| true).await.unwrap();
     for number in 0..100 {
         let resource = Resource::new(&number.to_string()).unwrap();
         proxy.lock(lease, resource, Info::default()).await.unwrap().unwrap();

@@ -3,8 +3,10 @@
 import json
 
 import grpc
+import pytest
 from etcd import lease_pb2, lease_pb2_grpc, lock_pb2, lock_pb2_grpc
 
+from kapu_client import partition_of
 from nodes import LONG_MS, TIMEOUT, Cluster, kapu, poll
 
 
@@ -113,22 +115,49 @@ def test_a_low_limit_for_information_does_not_break_leases(tmp_path):
                 assert lock_pb2_grpc.LockStub(channel).Lock(request, timeout=TIMEOUT).header.revision >= 2**50
 
 
-def test_keep_alives_without_a_leader_do_not_fill_a_stream(tmp_path):
-    """Symptom: the stream was not read until it failed, and the leases of healthy partitions ended."""
-    with Cluster(tmp_path, *[["--replication", 1]] * 3, partitions=3) as cluster, cluster.nodes[0].channel() as channel:
+@pytest.fixture(scope="module")
+def outage(tmp_path_factory):
+    """A channel to a cluster of three partitions, one partition that works, and one that has lost its only voter."""
+    with Cluster(tmp_path_factory.mktemp("outage"), *[["--replication", 1]] * 3, partitions=3) as cluster:
+        node = cluster.nodes[0]
 
-        def voters():
-            listed = kapu("partition", "list", "--output", "json", "--endpoints", cluster.nodes[0].address)
-            # A warning may follow the JSON.
-            rows = json.loads(listed.splitlines()[0])["partitions"]
-            return [[member["node"] for member in row["members"]] for row in rows if row["partition"] < 3]
+        def members():
+            listed = kapu("partition", "list", "--output", "json", "--endpoints", node.address, code=None)
+            # The output may also have warnings.
+            lists = [json.loads(line) for line in listed.splitlines() if line.startswith("{")]
+            rows = [row for found in lists for row in found.get("partitions", []) if row["partition"] < 3]
+            return [[member["node"] for member in row["members"]] for row in rows]
 
-        placed = poll(voters, lambda voters: sorted(voters) == [[1], [2], [3]])
-        # The partition of a lease is its id modulo 3.
-        healthy, lost = 3 + placed.index([1]), 3 + placed.index([3])
-        leases = lease_pb2_grpc.LeaseStub(channel)
-        leases.LeaseGrant(lease_pb2.LeaseGrantRequest(ID=healthy, TTL=600), timeout=TIMEOUT)
+        placed = poll(members, lambda members: sorted(members) == [[1], [2], [3]])
+        healthy, lost = placed.index([1]), placed.index([3])
         cluster.nodes[2].kill()
-        requests = [lease_pb2.LeaseKeepAliveRequest(ID=lease) for lease in [lost] * 300 + [healthy]]
-        reply = next(leases.LeaseKeepAlive(iter(requests), timeout=TIMEOUT))
-        assert (reply.ID, reply.TTL) == (healthy, 600)
+        poll(lambda: node.status()["leaders"][lost] is None)
+        with node.channel() as channel:
+            yield channel, healthy, lost
+
+
+def test_keep_alives_without_a_leader_do_not_fill_a_stream(outage):
+    """Symptom: the stream was not read until it failed, and the leases of healthy partitions ended."""
+    channel, healthy, lost = outage
+    leases = lease_pb2_grpc.LeaseStub(channel)
+    # The partition of a lease is its id modulo 3.
+    leases.LeaseGrant(lease_pb2.LeaseGrantRequest(ID=3 + healthy, TTL=600), timeout=TIMEOUT)
+    requests = [lease_pb2.LeaseKeepAliveRequest(ID=3 + partition) for partition in [lost] * 300 + [healthy]]
+    reply = next(leases.LeaseKeepAlive(iter(requests), timeout=TIMEOUT))
+    assert (reply.ID, reply.TTL) == (3 + healthy, 600)
+
+
+def test_a_new_lease_avoids_a_partition_without_a_leader(outage):
+    """Symptom: `LeaseGrant` failed at random while any partition had no leader."""
+    channel, _, lost = outage
+    grant = lease_pb2_grpc.LeaseStub(channel).LeaseGrant
+    for _ in range(30):
+        assert grant(lease_pb2.LeaseGrantRequest(TTL=600), timeout=TIMEOUT).ID % 3 != lost
+
+
+def test_a_lock_without_a_lease_needs_only_its_own_partition(outage):
+    channel, healthy, _ = outage
+    for name in [name for name in map(str, range(60)) if partition_of(name, 3) == healthy]:
+        key = lock_pb2_grpc.LockStub(channel).Lock(lock_pb2.LockRequest(name=name.encode()), timeout=TIMEOUT).key
+        lease, _token = key.decode().removeprefix(f"{name}/").split("-")
+        assert int(lease, 16) % 3 == healthy

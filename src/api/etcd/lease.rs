@@ -77,7 +77,10 @@ impl pb::lease_server::Lease for EtcdApi {
         }
         let (proxy, ttl_ms) = (&etcd.proxy, ttl.cast_unsigned() * 1000);
         let id = match request.get_ref().id {
-            0 => proxy.grant(ttl_ms).await.map_err(status_of)?.0.cast_signed(),
+            0 => {
+                let id = proxy.grant(ttl_ms, |home| etcd.entrance.knows_leader(home)).await;
+                id.map_err(status_of)?.0.cast_signed()
+            }
             id => {
                 let is_new = proxy.grant_as(LeaseId(id.cast_unsigned()), ttl_ms).await;
                 if !is_new.map_err(status_of)? {

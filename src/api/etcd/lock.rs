@@ -26,7 +26,12 @@ impl Etcd {
             .authorize_using(&resource)
             .map_err(|denied| status_of(denied.into()))?;
         let lease = match lease {
-            0 => proxy.grant(TTL_MS_DEFAULT).await.map_err(status_of)?,
+            0 => {
+                // In the partition of the lock, the lease depends on no other leader, and needs no second session.
+                let partition = resource.partition(self.entrance.partitions());
+                let lease = proxy.grant(TTL_MS_DEFAULT, |home| home == partition).await;
+                lease.map_err(status_of)?
+            }
             id => LeaseId(id.cast_unsigned()),
         };
         // A stop gives up the place. Otherwise the lease could get the lock, and keep it, although the call has failed.

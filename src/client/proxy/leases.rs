@@ -104,10 +104,13 @@ struct Links {
 
 /// All methods fail with a [`ClientError`] if a partition does not reply in time, or if a limit is reached.
 impl Proxy {
-    /// Creates a lease with a random id, which is positive as a signed number.
-    pub async fn grant(&self, ttl_ms: u64) -> Result<LeaseId, ClientError> {
+    /// Creates a lease with a random id, which is positive as a signed number. Its home is a partition that
+    /// `is_preferred` accepts, if there is one.
+    pub async fn grant(&self, ttl_ms: u64, is_preferred: impl Fn(PartitionId) -> bool) -> Result<LeaseId, ClientError> {
         loop {
-            let id = LeaseId((self.client.new_acquisition().0 >> 1).max(1));
+            let first = (self.client.new_acquisition().0 >> 2) + 1;
+            let mut ids = (first..first + u64::from(self.partitions)).map(LeaseId);
+            let id = ids.find(|id| is_preferred(self.home(*id))).unwrap_or(LeaseId(first));
             let answer = self
                 .client
                 .perform(&self.home_request(id, ttl_ms)?, self.client.timeout())
