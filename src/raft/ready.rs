@@ -118,6 +118,28 @@ impl Ready {
     /// Whether there is no work.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        *self == Self::default()
+        // A comparison with the default would call `memcmp` for empty lists, which is slow on some processors.
+        let Self {
+            persist,
+            send,
+            apply,
+            role_change,
+            reads_confirmed,
+            reads_failed,
+            fetch,
+            behind,
+            offered,
+            conflict,
+        } = self;
+        persist.is_none()
+            && send.is_empty()
+            && apply.is_empty()
+            && role_change.is_none()
+            && reads_confirmed.is_empty()
+            && reads_failed.is_empty()
+            && fetch.is_empty()
+            && behind.is_empty()
+            && offered.is_none()
+            && conflict.is_none()
     }
 }
