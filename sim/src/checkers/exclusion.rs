@@ -127,7 +127,8 @@ pub(super) fn certain_holds_in(
             .push(operation);
     }
     let mut holds: BTreeMap<&str, Vec<Hold<'_>>> = BTreeMap::new();
-    for grant in operations {
+    let is_grant = |operation: &&Operation| matches!(operation.outcome, Seen::Locked | Seen::Extended);
+    for grant in operations.iter().filter(is_grant) {
         let by = |owner| ends.get(&(&*grant.resource, owner)).map_or(&[][..], Vec::as_slice);
         // A forced release has no owner, but names the token.
         let forced = by("").iter().filter(|end| end.token == grant.token);
@@ -151,9 +152,6 @@ pub(super) fn certain_holds_in(
 
 /// The certain hold after a grant or a renewal, if there is one. `ends` are the operations that may have shortened it.
 fn certain_hold<'e>(time: LeaseTime, grant: &'e Operation, ends: &[&Operation]) -> Option<Hold<'e>> {
-    if !matches!(grant.outcome, Seen::Locked | Seen::Extended) {
-        return None;
-    }
     let mut hold = Hold {
         client: grant.client,
         owner: &grant.owner,

@@ -40,8 +40,9 @@ pub enum Tries {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Configuration {
     lock: Lock,
-    /// The numbers of the open operations that have taken effect, sorted. There are few, so this is faster than a set.
-    done: Vec<usize>,
+    /// The numbers of the open operations that have not taken effect, sorted. Hundreds may be open in a flood of
+    /// requests, but most of them take effect at once.
+    waiting: Vec<usize>,
     /// Unknown `TryLock`s that have taken effect.
     used: FixedBitSet,
 }
@@ -51,16 +52,12 @@ impl Configuration {
         Self { lock, ..self.clone() }
     }
 
-    fn mark_done(&mut self, at: usize) {
-        self.done.insert(self.done.partition_point(|other| *other < at), at);
-    }
-
     /// Whether this configuration allows every continuation that `other` allows.
     fn is_as_good_as(&self, other: &Self) -> bool {
         let ends = |lock: Lock| lock.holder.map_or(0, |holder| holder.ends_ns);
         let rest = |lock: Lock| (lock.token_min, lock.holder.map(|holder| (holder.owner, holder.token)));
         rest(self.lock) == rest(other.lock)
-            && self.done == other.done
+            && self.waiting == other.waiting
             && ends(self.lock) <= ends(other.lock)
             && self.used.is_subset(&other.used)
     }
@@ -78,7 +75,7 @@ pub fn search(history: &History<'_>, tries: Tries) -> Verdict {
     returns.sort_by_key(|at| history.known[*at].return_ns);
     let first = Configuration {
         lock: Lock::FREE,
-        done: Vec::new(),
+        waiting: Vec::new(),
         used: FixedBitSet::with_capacity(history.tries.len()),
     };
     let (mut frontier, mut called) = (vec![first], 0);
@@ -90,6 +87,9 @@ pub fn search(history: &History<'_>, tries: Tries) -> Verdict {
             .is_some_and(|known| known.operation.call_ns <= now_ns)
         {
             search.open.insert(called);
+            for configuration in &mut frontier {
+                configuration.waiting.push(called);
+            }
             called += 1;
         }
         let next = search.pass(&frontier, returning);
@@ -123,12 +123,11 @@ impl<'h, 'e> Search<'h, 'e> {
         for configuration in frontier {
             self.visit(configuration.clone(), &mut seen, &mut stack);
         }
-        while let Some(mut configuration) = stack.pop() {
+        while let Some(configuration) = stack.pop() {
             if self.visits > VISITS_MAX {
                 break;
             }
-            if let Ok(place) = configuration.done.binary_search(&returning) {
-                configuration.done.remove(place);
+            if configuration.waiting.binary_search(&returning).is_err() {
                 reached.insert(configuration);
             } else {
                 for next in self.steps(&configuration, self.history.known[returning].return_ns) {
@@ -149,16 +148,16 @@ impl<'h, 'e> Search<'h, 'e> {
 
     /// Adds every open operation that does not change the lock.
     fn settle(&self, mut configuration: Configuration) -> Configuration {
-        for &at in &self.open {
-            let known = &self.history.known[at];
+        configuration.waiting.retain(|at| {
+            let known = &self.history.known[*at];
             if configuration.lock.is_unchanged_by(known)
-                && configuration.done.binary_search(&at).is_err()
                 && let Some(lock) = configuration.lock.answer(known)
             {
                 configuration.lock = lock;
-                configuration.mark_done(at);
+                return false;
             }
-        }
+            true
+        });
         configuration
     }
 
@@ -171,11 +170,7 @@ impl<'h, 'e> Search<'h, 'e> {
 
     /// The open operations that have not taken effect.
     fn waiting(&self, configuration: &Configuration) -> impl Iterator<Item = (usize, &'h Known<'e>)> {
-        let waiting = self
-            .open
-            .iter()
-            .filter(|at| configuration.done.binary_search(at).is_err());
-        waiting.map(|at| (*at, &self.history.known[*at]))
+        configuration.waiting.iter().map(|at| (*at, &self.history.known[*at]))
     }
 
     /// The possible next steps at or before `now_ns`.
@@ -184,7 +179,7 @@ impl<'h, 'e> Search<'h, 'e> {
         for (at, known) in self.waiting(configuration) {
             if let Some(lock) = configuration.lock.answer(known) {
                 let mut next = configuration.with(lock);
-                next.mark_done(at);
+                next.waiting.retain(|other| *other != at);
                 steps.push(next);
             }
         }
