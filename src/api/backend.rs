@@ -36,7 +36,7 @@ pub trait Backend: Send + Sync + 'static {
     fn leader_address(&self, _partition: PartitionId) -> Option<String> {
         None
     }
-    /// Whether the node knows where to send the requests of a partition. Always true if it does not forward them.
+    /// Whether the node knows the leader of a partition. A backend that does not forward returns true.
     fn knows_leader(&self, _partition: PartitionId) -> bool {
         true
     }

@@ -153,8 +153,8 @@ impl Listener {
     }
 }
 
-/// Waits until all waiters have left their lines, and so have returned their permits. Leaving may need the next leader
-/// of the partition, so this takes as long as a hand-over.
+/// Waits until all waiters have left their lines and all revocations have ended, and so have returned their permits.
+/// That may need the next leader of a partition, so this takes as long as a hand-over.
 async fn wait_until_waiters_left(places: &Semaphore, clock: &dyn Clock) {
     let all = u32::try_from(limits::PLACES_KEPT_MAX).expect("the limit is small");
     tokio::select! {
@@ -162,8 +162,8 @@ async fn wait_until_waiters_left(places: &Semaphore, clock: &dyn Clock) {
         // The node will close now, so no later call may take a place.
         _permits = places.acquire_many(all) => places.close(),
         () = clock.sleep(limits::HAND_OVER_TIMEOUT_MAX) => tracing::warn!(
-            "this node stops, but could not finish {} of its lock requests at their leaders. Each may get or keep its lock \
-             until its lease ends. `kapu list` and `kapu list --waiting` show the owners. If the program of an owner has \
+            "this node stops, but could not finish {} lock requests or revocations at their leaders. Their locks may be held \
+             until the leases end. `kapu list` and `kapu list --waiting` show the owners. If the program of an owner has \
              ended, revoke its lease of etcd, or use `kapu force-release`",
             limits::PLACES_KEPT_MAX - places.available_permits()
         ),

@@ -53,9 +53,6 @@ impl StreamTask {
 
 /// Replies in any order. An error ends the stream, and the end of the stream cancels its requests. But if a request
 /// cannot be read, or gets no permit, the earlier ones get their replies first.
-///
-/// Each stream has one permit of its own. Further requests in progress need the permits of the connection.
-/// They do not wait for one: requests for a partition without a leader would delay all others.
 pub fn answer_each<R, T: Send + 'static, F: Future<Output = Result<T, Status>> + Send + 'static>(
     task: StreamTask,
     connection: ConnectionState,
@@ -65,8 +62,9 @@ pub fn answer_each<R, T: Send + 'static, F: Future<Output = Result<T, Status>> +
     answer_up_to(limits::STREAM_REQUESTS_MAX, task, connection, requests, answer)
 }
 
-/// Like [`answer_each`], but a slow request makes room for the next one. etcd's protocol cannot refuse a single
-/// keep-alive. So those that wait for a leader would fill the stream, and the leases of healthy partitions would end.
+/// Like [`answer_each`], but a slow request makes room for the next one. Otherwise keep-alives that wait for a leader
+/// would fill the stream, and the leases of healthy partitions would end. Kahuna replies `MustRetry` in this case;
+/// etcd's protocol has no such reply.
 pub fn answer_keep_alives<R, T: Send + 'static, F: Future<Output = Result<T, Status>> + Send + 'static>(
     task: StreamTask,
     connection: ConnectionState,
@@ -74,12 +72,13 @@ pub fn answer_keep_alives<R, T: Send + 'static, F: Future<Output = Result<T, Sta
     requests: impl Stream<Item = Result<R, Status>>,
     answer: impl Fn(R) -> F,
 ) -> impl Stream<Item = Result<T, Status>> {
+    // The semaphore is never closed, so each `slot` is `Ok`.
     let slots = Arc::new(Semaphore::new(limits::STREAM_REQUESTS_MAX));
     let requests = requests.and_then(move |request| Arc::clone(&slots).acquire_owned().map(|slot| Ok((request, slot))));
     let answer = move |(request, slot)| {
-        let (work, is_slow) = (Box::pin(answer(request)), clock.sleep(limits::KEEP_ALIVE_SLOW_AFTER));
+        let (work, timer) = (Box::pin(answer(request)), clock.sleep(limits::KEEP_ALIVE_SLOW_AFTER));
         async {
-            match select(work, is_slow).await {
+            match select(work, timer).await {
                 // The reply keeps the slot until the client reads it.
                 Either::Left((reply, _)) => Ok((reply?, Some(slot))),
                 Either::Right(((), work)) => {
@@ -92,6 +91,8 @@ pub fn answer_keep_alives<R, T: Send + 'static, F: Future<Output = Result<T, Sta
     answer_up_to(limits::STREAM_KEEP_ALIVES_MAX, task, connection, requests, answer).map_ok(|(reply, _slot)| reply)
 }
 
+/// Each stream has one permit of its own. Further requests in progress need the permits of the connection.
+/// They do not wait for one: requests for a partition without a leader would delay all others.
 fn answer_up_to<R, T: Send + 'static, F: Future<Output = Result<T, Status>> + Send + 'static>(
     requests_max: usize,
     task: StreamTask,

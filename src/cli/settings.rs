@@ -120,7 +120,8 @@ pub struct Settings {
     /// The maximum of --permits: 1 to 1024. Shared locks, which have 1024 permits, are always allowed [default: 1024]
     #[arg(long, env = "KAPU_PERMITS_MAX", value_name = "N")]
     pub permits_max: Option<u32>,
-    /// The maximum size of the information about a holder: 1 to 4096. Sessions may always use 20 [default: 4096]
+    /// The maximum size of the information about a holder: 1 to 4096. A session may always store 20 bytes, which leases
+    /// of etcd need [default: 4096]
     #[arg(long, env = "KAPU_INFO_BYTES_MAX", value_name = "BYTES")]
     pub info_bytes_max: Option<usize>,
     /// How the log is stored: ring, redb, or sqlite if kapu was built with that feature; fixed when the data directory

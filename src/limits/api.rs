@@ -54,7 +54,7 @@ pub const FORWARDED_REQUESTS_MAX: usize = 64 * 1024;
 pub const FORWARD_WINDOW_REQUESTS: usize = PIPELINE_REQUESTS_MAX / 4 * 3;
 /// The maximum number of places in lines that a node keeps for clients of REST and etcd, including those that it has
 /// yet to give up. Above it, requests that wait are refused as overloaded. All of them fit into the pipeline to a
-/// leader.
+/// leader. Other work that can outlive its call also takes a place: the opening of a session, and a revocation.
 pub const PLACES_KEPT_MAX: usize = PIPELINE_WAITERS_MAX;
 /// Above this number of places, a `Lock` of etcd first reads from its partition. So calls to a partition without a
 /// leader cannot take all places.
@@ -74,7 +74,8 @@ pub const STREAM_REQUESTS_MAX: usize = 256;
 /// A keep-alive of etcd that takes longer is slow, and no longer counts towards [`STREAM_REQUESTS_MAX`].
 pub const KEEP_ALIVE_SLOW_AFTER: Duration = Duration::from_millis(100);
 /// The maximum number of keep-alives in progress in one stream, with the slow ones. At the limit, it is not read.
-pub const STREAM_KEEP_ALIVES_MAX: usize = CONNECTION_STREAM_REQUESTS_MAX / 2;
+/// Three streams at this limit still leave room for the other streams of their connection.
+pub const STREAM_KEEP_ALIVES_MAX: usize = CONNECTION_STREAM_REQUESTS_MAX / 4;
 /// The maximum number of requests in progress in all streams of Kahuna and etcd on one connection, without the first
 /// request of each. Above it, a stream ends.
 pub const CONNECTION_STREAM_REQUESTS_MAX: usize = 16 * 1024;

@@ -6,7 +6,8 @@ const _: () = {
     assert!(HELD_LOCK_COST_BYTES <= WAITER_COST_BYTES);
     // After a change of leader, all waiters of a client repeat their requests at once.
     assert!(PIPELINE_WAITERS_MAX * 2 <= PENDING_REQUESTS_MAX);
-    // One stream of keep-alives cannot use up the permits of its connection, unless they are slow.
+    // The keep-alives of one stream fit into the lease permits of its connection. Slow keep-alives can exceed them; a
+    // call then sends one request at a time.
     assert!(STREAM_REQUESTS_MAX * LEASE_REQUESTS_MAX <= CONNECTION_LEASE_REQUESTS_MAX);
     // One connection leaves room for others.
     let streams = CONNECTION_STREAMS_MAX as usize + CONNECTION_STREAM_REQUESTS_MAX + CONNECTION_LEASE_REQUESTS_MAX;

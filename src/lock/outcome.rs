@@ -65,7 +65,7 @@ pub enum Outcome {
         lost: Vec<usize>,
         /// The holds for which others wait, with the number of waiters.
         wanted: Vec<(usize, u64)>,
-        /// The holds that this node could not prolong, because their partitions have another leader or did not reply.
+        /// The holds whose result is unknown, because their partitions have another leader or did not reply.
         failed: Vec<usize>,
     },
     /// The hold has ended, or with `Leave` the waiting.

@@ -306,13 +306,13 @@ impl Node {
 
 /// Returns whether it has warned.
 fn warn_if_needed_for_majority(node: &NodeHandle) -> bool {
-    let missing = node.missing_voters();
-    let count = missing.len();
+    let partitions = node.missing_voters_by_partition();
+    let count = partitions.len();
     if count > 0 {
         tracing::warn!(
             count,
             "partitions may have no majority without this node, and then grant no locks. These nodes are down, are stopping, have a hung disk, or have not connected yet: {}. See `kapu status`",
-            list_nodes(BTreeSet::from_iter(missing.iter().flatten()))
+            list_nodes(BTreeSet::from_iter(partitions.iter().flatten()))
         );
     }
     count > 0

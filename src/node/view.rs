@@ -136,11 +136,11 @@ impl NodeHandle {
     /// of them, and do not count.
     #[must_use]
     pub fn partitions_that_need_this_node(&self) -> usize {
-        self.missing_voters().len()
+        self.missing_voters_by_partition().len()
     }
 
     /// The unavailable voters of each partition that [`Self::partitions_that_need_this_node`] counts.
-    pub(super) fn missing_voters(&self) -> Vec<Vec<NodeId>> {
+    pub(super) fn missing_voters_by_partition(&self) -> Vec<Vec<NodeId>> {
         let (own, Inner { directory, inbound, .. }) = (self.id(), &*self.0);
         // `is_live` alone is too slow here. It stays true for two election timeouts after a node has stopped, and it is
         // false until the first heartbeat of a new node.

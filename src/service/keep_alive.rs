@@ -14,7 +14,7 @@ use crate::types::{FencingToken, Identity, PartitionId, Resource};
 pub type Part = (PartitionId, Command, OutcomeCallback);
 
 /// Splits a request for `holds`. `reply` is called when all parts have an outcome. Its positions are those in `holds`.
-/// If no part succeeds, it gets the first error that is not definite, or else the first error.
+/// If all parts fail, `reply` gets one of their errors. That error is definite only if all errors are.
 pub fn split(
     holds: Vec<(Resource, FencingToken)>,
     (ttl_ms, by): (u64, Identity),

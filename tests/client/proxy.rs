@@ -173,6 +173,9 @@ fn the_sessions_of_a_lease_are_read_at_the_same_time() {
     });
 }
 
+/// In half round trips.
+const AFTER_FIRST_READ: u32 = 3;
+
 /// Cancels the revocation of a lease with locks in all of its partitions after some time. Returns the share of the
 /// holds that remain, in percent.
 fn percent_held_after_cancelled_revocation(places_taken: usize, half_round_trips: u32) -> usize {
@@ -196,7 +199,7 @@ fn percent_held_after_cancelled_revocation(places_taken: usize, half_round_trips
 #[test]
 fn a_revocation_continues_after_its_first_read() {
     assert_eq!(percent_held_after_cancelled_revocation(0, 1), 100);
-    for time in 3..16 {
+    for time in AFTER_FIRST_READ..16 {
         assert_eq!(percent_held_after_cancelled_revocation(0, time), 0, "{time}");
     }
 }
@@ -204,8 +207,8 @@ fn a_revocation_continues_after_its_first_read() {
 #[test]
 fn a_revocation_at_a_crowded_node_works_but_ends_with_its_call() {
     let limit = kapu::limits::PLACES_FOR_REVOCATIONS_MAX;
-    assert_eq!(percent_held_after_cancelled_revocation(limit - 1, 3), 0);
-    assert_eq!(percent_held_after_cancelled_revocation(limit, 3), 100);
+    assert_eq!(percent_held_after_cancelled_revocation(limit - 1, AFTER_FIRST_READ), 0);
+    assert_eq!(percent_held_after_cancelled_revocation(limit, AFTER_FIRST_READ), 100);
     assert_eq!(percent_held_after_cancelled_revocation(limit, 100), 0);
 }
 

@@ -205,7 +205,7 @@ pub struct KeptAlive {
     /// Others wait for them.
     #[prost(message, repeated, tag = "2")]
     pub wanted: ::prost::alloc::vec::Vec<Wanted>,
-    /// This node could not prolong them: send them again, with one request for each partition.
+    /// Their result is unknown: send them again, with one request for each partition.
     #[prost(uint32, repeated, tag = "3")]
     pub failed: ::prost::alloc::vec::Vec<u32>,
 }

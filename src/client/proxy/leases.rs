@@ -108,6 +108,7 @@ impl Proxy {
     /// `is_preferred` accepts, if there is one.
     pub async fn grant(&self, ttl_ms: u64, is_preferred: impl Fn(PartitionId) -> bool) -> Result<LeaseId, ClientError> {
         loop {
+            // Consecutive ids cover all partitions. With 62 random bits, they fit into an `i64`. Zero means "no id".
             let first = (self.client.new_acquisition().0 >> 2) + 1;
             let mut ids = (first..first + u64::from(self.partitions)).map(LeaseId);
             let id = ids.find(|id| is_preferred(self.home(*id))).unwrap_or(LeaseId(first));

@@ -28,7 +28,7 @@ pub struct Proxy {
     partitions: u32,
     /// The leases of each identity are its private sessions.
     identity: Identity,
-    /// One permit for each place in a line.
+    /// See [`crate::limits::PLACES_KEPT_MAX`]. A stopping node waits for all permits.
     places: Arc<Semaphore>,
     /// See [`crate::limits::CONNECTION_LEASE_REQUESTS_MAX`].
     lease_permits: Arc<Semaphore>,

@@ -137,7 +137,14 @@ impl Proxy {
         Ok(())
     }
 
-    pub(super) fn places_taken(&self) -> usize {
+    /// `None` if the node is stopping, or if too many places are taken.
+    pub(super) fn revocation_permit(&self) -> Option<OwnedSemaphorePermit> {
+        let permit = self.place_permit().ok()?;
+        // The count includes `permit`.
+        (self.places_taken() <= limits::PLACES_FOR_REVOCATIONS_MAX).then_some(permit)
+    }
+
+    fn places_taken(&self) -> usize {
         limits::PLACES_KEPT_MAX.saturating_sub(self.places.available_permits())
     }
 

@@ -42,7 +42,7 @@ struct Configuration {
     lock: Lock,
     /// The numbers of the open operations that have not taken effect, sorted. Hundreds may be open in a flood of
     /// requests, but most of them take effect at once.
-    waiting: Vec<usize>,
+    pending: Vec<usize>,
     /// Unknown `TryLock`s that have taken effect.
     used: FixedBitSet,
 }
@@ -57,7 +57,7 @@ impl Configuration {
         let ends = |lock: Lock| lock.holder.map_or(0, |holder| holder.ends_ns);
         let rest = |lock: Lock| (lock.token_min, lock.holder.map(|holder| (holder.owner, holder.token)));
         rest(self.lock) == rest(other.lock)
-            && self.waiting == other.waiting
+            && self.pending == other.pending
             && ends(self.lock) <= ends(other.lock)
             && self.used.is_subset(&other.used)
     }
@@ -75,7 +75,7 @@ pub fn search(history: &History<'_>, tries: Tries) -> Verdict {
     returns.sort_by_key(|at| history.known[*at].return_ns);
     let first = Configuration {
         lock: Lock::FREE,
-        waiting: Vec::new(),
+        pending: Vec::new(),
         used: FixedBitSet::with_capacity(history.tries.len()),
     };
     let (mut frontier, mut called) = (vec![first], 0);
@@ -88,7 +88,7 @@ pub fn search(history: &History<'_>, tries: Tries) -> Verdict {
         {
             search.open.insert(called);
             for configuration in &mut frontier {
-                configuration.waiting.push(called);
+                configuration.pending.push(called);
             }
             called += 1;
         }
@@ -127,7 +127,7 @@ impl<'h, 'e> Search<'h, 'e> {
             if self.visits > VISITS_MAX {
                 break;
             }
-            if configuration.waiting.binary_search(&returning).is_err() {
+            if configuration.pending.binary_search(&returning).is_err() {
                 reached.insert(configuration);
             } else {
                 for next in self.steps(&configuration, self.history.known[returning].return_ns) {
@@ -148,7 +148,7 @@ impl<'h, 'e> Search<'h, 'e> {
 
     /// Adds every open operation that does not change the lock.
     fn settle(&self, mut configuration: Configuration) -> Configuration {
-        configuration.waiting.retain(|at| {
+        configuration.pending.retain(|at| {
             let known = &self.history.known[*at];
             if configuration.lock.is_unchanged_by(known)
                 && let Some(lock) = configuration.lock.answer(known)
@@ -164,22 +164,22 @@ impl<'h, 'e> Search<'h, 'e> {
     /// Whether no open operation has a token that is lower than the current one.
     fn is_possible(&self, configuration: &Configuration) -> bool {
         let least = configuration.lock.token_least();
-        self.waiting(configuration)
+        self.pending(configuration)
             .all(|(_, known)| known.token == 0 || known.token >= least)
     }
 
     /// The open operations that have not taken effect.
-    fn waiting(&self, configuration: &Configuration) -> impl Iterator<Item = (usize, &'h Known<'e>)> {
-        configuration.waiting.iter().map(|at| (*at, &self.history.known[*at]))
+    fn pending(&self, configuration: &Configuration) -> impl Iterator<Item = (usize, &'h Known<'e>)> {
+        configuration.pending.iter().map(|at| (*at, &self.history.known[*at]))
     }
 
     /// The possible next steps at or before `now_ns`.
     fn steps(&self, configuration: &Configuration, now_ns: u64) -> Vec<Configuration> {
         let mut steps = Vec::new();
-        for (at, known) in self.waiting(configuration) {
+        for (at, known) in self.pending(configuration) {
             if let Some(lock) = configuration.lock.answer(known) {
                 let mut next = configuration.with(lock);
-                next.waiting.retain(|other| *other != at);
+                next.pending.retain(|other| *other != at);
                 steps.push(next);
             }
         }
@@ -198,7 +198,7 @@ impl<'h, 'e> Search<'h, 'e> {
         for (at, unknown) in self.candidates(configuration, now_ns) {
             let lock = configuration.lock.granted_unseen(unknown.owner, unknown.ends_ns);
             if self
-                .waiting(configuration)
+                .pending(configuration)
                 .any(|(_, known)| lock.answer(known).is_some())
             {
                 let mut next = configuration.with(lock);

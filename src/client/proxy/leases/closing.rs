@@ -4,15 +4,14 @@ use super::records::Home;
 use super::{LeaseId, Links, Session, try_send_each};
 use crate::client::ClientError;
 use crate::client::proxy::Proxy;
-use crate::limits;
 use crate::lock::{Command, HoldId};
 use crate::types::PartitionId;
 
 impl Proxy {
     /// Ends a lease with all its locks. Returns false if it does not exist.
     ///
-    /// After its first read, it continues even if it is dropped, unless the node is stopping or has many waiters.
-    /// That read must end with the call: later, it could find a new lease with the same id.
+    /// Reads the lease, then closes its sessions in a task that continues if the call is cancelled. The read is not in
+    /// the task, because a delayed read could find a new lease with the same id.
     pub async fn revoke(&self, id: LeaseId) -> Result<bool, ClientError> {
         // After a recovery, the lease counts as missing, and its id stays in use. If this freed the id, the old links
         // would end the next lease with that id.
@@ -21,11 +20,7 @@ impl Proxy {
         };
         let proxy = self.clone();
         let steps = async move { proxy.close_all(id, lease.home).await };
-        match self
-            .place_permit()
-            .ok()
-            .filter(|_| self.places_taken() <= limits::PLACES_FOR_REVOCATIONS_MAX)
-        {
+        match self.revocation_permit() {
             Some(permit) => self.run_to_end("revoke a lease", permit, steps).await?,
             // A revocation frees locks and places, so no limit may refuse it.
             None => steps.await?,

@@ -1,6 +1,7 @@
 //! What a lease stores in the information of its holds.
 //!
-//! Any client can take a lock with such a name, so decoding can fail.
+//! Any client can take a lock with such a name, so decoding can fail. Each text must fit into
+//! [`crate::limits::SESSION_INFO_BYTES_RESERVED`].
 
 use crate::types::{FencingToken, Info, check_ttl};
 
@@ -57,6 +58,7 @@ mod tests {
         }
         assert_eq!(Home::decode(&info("7 closing")), Some(Home::Closing));
         assert_eq!(encode_link(FencingToken(7)), info("7"));
+        assert!(encode_link(FencingToken(u64::MAX)).as_str().len() <= crate::limits::SESSION_INFO_BYTES_RESERVED);
         assert_eq!(decode_link(&info("7")), Some(FencingToken(7)));
         assert_eq!(decode_link(&info("")), None);
         assert_eq!(Home::decode(&info("0")), None);
