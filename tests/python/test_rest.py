@@ -630,3 +630,11 @@ def test_a_watch_of_many_partitions_can_continue(tmp_path):
             position = next(events)["id"]
         with watch(cluster.nodes[0], {"Last-Event-ID": position}, after=position) as events:
             assert next(events)["event"] == "started"
+
+
+def test_a_busy_reply_explains_why_a_holder_that_looks_compatible_is_not(follower, name):
+    success(lock(follower, name, "a", permits=2))
+    success(lock(follower, name, "b", permits=2))
+    assert "the same owner" in lock(follower, name, "a").json()["detail"]
+    assert "no further holder" in lock(follower, name, "c", permits=2).json()["detail"]
+    assert lock(follower, name, "c").json()["detail"].endswith(" ms")

@@ -15,7 +15,7 @@ use super::problem::{Kind, Problem};
 use super::{Json, Node, answer, respond};
 use crate::client::ClientError;
 use crate::clock::millis;
-use crate::lock::{Acquire, Outcome};
+use crate::lock::{Acquire, Holder, Outcome};
 use crate::wire::pb;
 
 #[derive(Deserialize, ToSchema)]
@@ -109,8 +109,26 @@ pub async fn lock(Extension(entrance): Node, Json(body): Json<Lock>) -> Result<R
             slot,
         }),
         Outcome::LockDoesNotExist => Err(Problem::new(Kind::NotHeld, ClientError::NoSession(wanted.owner))),
+        Outcome::Busy(holder) => Err(busy(holder, &wanted)),
         other => Err(other.into()),
     }))
+}
+
+/// Adds the reason if the caller may have expected to get the lock although `holder` has it.
+fn busy(holder: Holder, wanted: &Acquire) -> Problem {
+    let reason = match holder.is_lost {
+        // `wanted` has no identity yet.
+        false if holder.owner.as_bytes() == wanted.owner.as_bytes() => {
+            ". This call has the same owner. To prolong that hold, send its `acquisition` and `permits`; to change them, unlock first"
+        }
+        false if wanted.permits.0 > 1 => {
+            ". The permits of this call or of a holder allow no further holder, or others wait in line; see GET /v1/lock"
+        }
+        _ => "",
+    };
+    let mut problem = Problem::from(Outcome::Busy(holder));
+    problem.detail += reason;
+    problem
 }
 
 #[derive(Deserialize, ToSchema)]
