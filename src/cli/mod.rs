@@ -222,7 +222,7 @@ machine is no longer a candidate. On SIGTERM, the leader resigns when its comman
 An owner that has the lock already gets it again, with the same token. So no two programs may use the
 same owner.")]
     TryLock(ops::TryLockArgs),
-    /// Set a new lease for a lock
+    /// Prolong the lease of a lock
     #[command(after_help = "Example:
   kapu extend demo --owner \"$KAPU_OWNER\" --ttl 1m")]
     Extend(ops::ExtendArgs),
