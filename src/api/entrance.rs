@@ -14,7 +14,7 @@ use super::forced::Notices;
 use super::metrics::Exporter;
 use super::port::Port;
 use super::principal::Principal;
-use super::streams::StreamTask;
+use super::streams::{Slots, StreamTask};
 use super::telemetry::Telemetry;
 use crate::admin::{AdminCaller, AdminReply, AdminRequest};
 use crate::client::proxy::{Proxy, STOPPING};
@@ -114,6 +114,14 @@ impl Entrance {
         Arc::clone(&self.port.watched).try_acquire_many_owned(requests).ok()
     }
 
+    /// Creates the slots for a stream of keep-alives.
+    pub fn keep_alive_slots(&self) -> Slots {
+        Slots::new(
+            Arc::clone(&self.port.slow_keep_alives),
+            Arc::clone(&self.port.options.clock),
+        )
+    }
+
     /// Starts a task for the requests of a stream.
     pub fn stream_task(&self) -> StreamTask {
         StreamTask::start(&*self.port.options.spawn)
@@ -160,8 +168,8 @@ impl Entrance {
         self.port.backend.cluster()
     }
 
-    pub fn clock(&self) -> &Arc<dyn Clock> {
-        &self.port.options.clock
+    pub fn clock(&self) -> &dyn Clock {
+        &*self.port.options.clock
     }
 
     /// The URL of the node with this client address.

@@ -162,8 +162,8 @@ async fn wait_until_waiters_left(places: &Semaphore, clock: &dyn Clock) {
         // The node will close now, so no later call may take a place.
         _permits = places.acquire_many(all) => places.close(),
         () = clock.sleep(limits::HAND_OVER_TIMEOUT_MAX) => tracing::warn!(
-            "this node stops, but could not finish {} lock requests or revocations at their leaders. Their locks may be held \
-             until the leases end. `kapu list` and `kapu list --waiting` show the owners. If the program of an owner has \
+            "this node stops, but could not finish {} of its lock requests and revocations at their leaders. Their locks \
+             may be held until the leases end. `kapu list` and `kapu list --waiting` show the owners. If the program of an owner has \
              ended, revoke its lease of etcd, or use `kapu force-release`",
             limits::PLACES_KEPT_MAX - places.available_permits()
         ),

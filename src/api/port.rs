@@ -77,6 +77,8 @@ pub struct Port {
     pub places: Arc<Semaphore>,
     /// One permit for each waiting request of the REST watches.
     pub watched: Arc<Semaphore>,
+    /// See [`limits::SLOW_KEEP_ALIVES_MAX`].
+    pub slow_keep_alives: Arc<Semaphore>,
     /// See [`limits::LIST_REQUESTS_MAX`].
     pub list_permits: Arc<Semaphore>,
     /// Starts with the first health watch.
@@ -107,6 +109,7 @@ impl Port {
             proxies: AtomicU64::default(),
             places: Arc::clone(places),
             watched: Arc::new(Semaphore::new(limits::WATCHED_PARTITIONS_MAX)),
+            slow_keep_alives: Arc::new(Semaphore::new(limits::SLOW_KEEP_ALIVES_MAX)),
             list_permits: Arc::new(Semaphore::new(limits::LIST_REQUESTS_MAX)),
             readiness: OnceLock::new(),
             refusals: RareWarning::default(),

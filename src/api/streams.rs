@@ -6,10 +6,9 @@
 use std::future::ready;
 use std::sync::Arc;
 
-use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -62,26 +61,56 @@ pub fn answer_each<R, T: Send + 'static, F: Future<Output = Result<T, Status>> +
     answer_up_to(limits::STREAM_REQUESTS_MAX, task, connection, requests, answer)
 }
 
+/// Each keep-alive in progress has one slot: first one of its stream, and later perhaps one of the node.
+pub struct Slots {
+    own: Arc<Semaphore>,
+    /// All streams of the node share these.
+    slow: Arc<Semaphore>,
+    clock: Arc<dyn Clock>,
+}
+
+impl Slots {
+    pub fn new(slow: Arc<Semaphore>, clock: Arc<dyn Clock>) -> Self {
+        let own = Arc::new(Semaphore::new(limits::STREAM_REQUESTS_MAX));
+        Self { own, slow, clock }
+    }
+
+    /// Waits until a request is slow, and takes a slot of the node. Only a stream that is over half full gets one:
+    /// otherwise thousands of clients with one lease each would take them all.
+    async fn take_for_slow_request(&self) -> SemaphorePermit<'_> {
+        loop {
+            self.clock.sleep(limits::KEEP_ALIVE_SLOW_AFTER).await;
+            if self.own.available_permits() < limits::STREAM_REQUESTS_MAX / 2
+                && let Ok(slot) = self.slow.try_acquire()
+            {
+                return slot;
+            }
+        }
+    }
+}
+
 /// Like [`answer_each`], but a slow request makes room for the next one. Otherwise keep-alives that wait for a leader
 /// would fill the stream, and the leases of healthy partitions would end. Kahuna replies `MustRetry` in this case;
 /// etcd's protocol has no such reply.
 pub fn answer_keep_alives<R, T: Send + 'static, F: Future<Output = Result<T, Status>> + Send + 'static>(
     task: StreamTask,
     connection: ConnectionState,
-    clock: Arc<dyn Clock>,
+    slots: Slots,
     requests: impl Stream<Item = Result<R, Status>>,
     answer: impl Fn(R) -> F,
 ) -> impl Stream<Item = Result<T, Status>> {
+    let slots = Arc::new(slots);
+    let own = Arc::clone(&slots.own);
     // The semaphore is never closed, so each `slot` is `Ok`.
-    let slots = Arc::new(Semaphore::new(limits::STREAM_REQUESTS_MAX));
-    let requests = requests.and_then(move |request| Arc::clone(&slots).acquire_owned().map(|slot| Ok((request, slot))));
+    let requests = requests.and_then(move |request| Arc::clone(&own).acquire_owned().map(|slot| Ok((request, slot))));
     let answer = move |(request, slot)| {
-        let (work, timer) = (Box::pin(answer(request)), clock.sleep(limits::KEEP_ALIVE_SLOW_AFTER));
-        async {
-            match select(work, timer).await {
+        let (mut work, slots) = (Box::pin(answer(request)), Arc::clone(&slots));
+        async move {
+            tokio::select! {
+                biased;
                 // The reply keeps the slot until the client reads it.
-                Either::Left((reply, _)) => Ok((reply?, Some(slot))),
-                Either::Right(((), work)) => {
+                reply = &mut work => Ok((reply?, Some(slot))),
+                _slow_slot = slots.take_for_slow_request() => {
                     drop(slot);
                     Ok((work.await?, None))
                 }
@@ -232,8 +261,12 @@ mod tests {
         first.closed().await;
     }
 
+    fn slow_slots() -> Arc<Semaphore> {
+        Semaphore::new(limits::SLOW_KEEP_ALIVES_MAX).into()
+    }
+
     /// The replies to `count` keep-alives, of which the first `hung` never end.
-    fn keep_alives(count: usize, hung: usize) -> impl Stream<Item = usize> + Unpin {
+    fn keep_alives(count: usize, hung: usize, slow: Arc<Semaphore>) -> impl Stream<Item = usize> + Unpin {
         let answer = move |number| async move {
             if number < hung {
                 std::future::pending::<()>().await;
@@ -241,7 +274,8 @@ mod tests {
             Ok(number)
         };
         let (task, requests) = (StreamTask::start(&TokioSpawn), stream::iter((0..count).map(Ok)));
-        let replies = answer_keep_alives(task, ConnectionState::default(), paused::clock(), requests, answer);
+        let slots = Slots::new(slow, paused::clock());
+        let replies = answer_keep_alives(task, ConnectionState::default(), slots, requests, answer);
         Box::pin(replies.map(Result::unwrap))
     }
 
@@ -250,7 +284,35 @@ mod tests {
         let limit = limits::STREAM_KEEP_ALIVES_MAX;
         for (hung, expected) in [(limit - 1, Some(limit - 1)), (limit, None)] {
             let timeout = paused::clock().sleep(100 * limits::KEEP_ALIVE_SLOW_AFTER);
-            assert_eq!(keep_alives(hung + 1, hung).take_until(timeout).next().await, expected);
+            assert_eq!(
+                keep_alives(hung + 1, hung, slow_slots())
+                    .take_until(timeout)
+                    .next()
+                    .await,
+                expected
+            );
+        }
+    }
+
+    /// Symptom: during one election, 20 streams used up the permits of their connection, and all of them ended.
+    #[tokio::test(start_paused = true)]
+    async fn only_crowded_streams_take_slots_of_the_node_and_all_share_one_limit() {
+        for (count, expected) in [
+            (100, 20 * 100),
+            (1_000, 20 * limits::STREAM_REQUESTS_MAX + limits::SLOW_KEEP_ALIVES_MAX),
+        ] {
+            let (connection, slow, clock) = (ConnectionState::default(), slow_slots(), paused::clock());
+            let open = |_| {
+                let (task, slots) = (StreamTask::start(&TokioSpawn), Slots::new(slow.clone(), clock.clone()));
+                let hang = |_| std::future::pending::<Result<(), _>>();
+                answer_keep_alives(task, connection.clone(), slots, stream::iter((0..count).map(Ok)), hang).boxed()
+            };
+            let mut replies = stream::select_all((0..20).map(open));
+            let timeout = clock.sleep(10 * limits::KEEP_ALIVE_SLOW_AFTER);
+            assert_eq!(replies.by_ref().take_until(timeout).count().await, 0);
+            let shared = limits::CONNECTION_STREAM_REQUESTS_MAX - connection.stream_permits().available_permits();
+            assert_eq!(shared + 20, expected);
+            assert_eq!(slow.available_permits() == limits::SLOW_KEEP_ALIVES_MAX, count == 100);
         }
     }
 
@@ -258,9 +320,13 @@ mod tests {
     async fn a_client_that_reads_slowly_does_not_get_the_higher_limit() {
         let (connection, clock) = (ConnectionState::default(), paused::clock());
         let (task, permits) = (StreamTask::start(&TokioSpawn), connection.stream_permits());
-        let replies = answer_keep_alives(task, connection, clock.clone(), stream::repeat(Ok(())), async |()| {
-            Ok(())
-        });
+        let replies = answer_keep_alives(
+            task,
+            connection,
+            Slots::new(slow_slots(), clock.clone()),
+            stream::repeat(Ok(())),
+            async |()| Ok(()),
+        );
         let pause = |_| clock.sleep(2 * limits::KEEP_ALIVE_SLOW_AFTER);
         let mut replies = Box::pin(replies);
         replies.by_ref().take(10).for_each(pause).await;

@@ -71,11 +71,12 @@ pub const WATCHED_PARTITIONS_MAX: usize = PIPELINE_WAITERS_MAX;
 pub const WATCH_WEIGHT_MIN: u32 = 16;
 /// The maximum number of requests in progress in one stream of Kahuna or etcd. At the limit, the stream is not read.
 pub const STREAM_REQUESTS_MAX: usize = 256;
-/// A keep-alive of etcd that takes longer is slow, and no longer counts towards [`STREAM_REQUESTS_MAX`].
+/// A keep-alive of etcd that takes longer is slow.
 pub const KEEP_ALIVE_SLOW_AFTER: Duration = Duration::from_millis(100);
+/// The maximum number of slow keep-alives of a node that do not count towards [`STREAM_REQUESTS_MAX`].
+pub const SLOW_KEEP_ALIVES_MAX: usize = CONNECTION_STREAM_REQUESTS_MAX / 2;
 /// The maximum number of keep-alives in progress in one stream, with the slow ones. At the limit, it is not read.
-/// Three streams at this limit still leave room for the other streams of their connection.
-pub const STREAM_KEEP_ALIVES_MAX: usize = CONNECTION_STREAM_REQUESTS_MAX / 4;
+pub const STREAM_KEEP_ALIVES_MAX: usize = SLOW_KEEP_ALIVES_MAX / 2;
 /// The maximum number of requests in progress in all streams of Kahuna and etcd on one connection, without the first
 /// request of each. Above it, a stream ends.
 pub const CONNECTION_STREAM_REQUESTS_MAX: usize = 16 * 1024;

@@ -122,7 +122,7 @@ fn busy(holder: Holder, wanted: &Acquire) -> Problem {
             ". This call has the same owner. To prolong that hold, send its `acquisition` and `permits`; to change them, unlock first"
         }
         false if wanted.permits.0 > 1 => {
-            ". The permits of this call or of a holder allow no further holder, or others wait in line; see GET /v1/lock"
+            ". The permits of this call or of a holder allow no further holder, others wait in line, or this owner has a hold with more permits; see GET /v1/locks"
         }
         _ => "",
     };
