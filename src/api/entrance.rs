@@ -14,7 +14,8 @@ use super::forced::Notices;
 use super::metrics::Exporter;
 use super::port::Port;
 use super::principal::Principal;
-use super::streams::{Slots, StreamTask};
+use super::slow_slots::SlowSlots;
+use super::streams::StreamTask;
 use super::telemetry::Telemetry;
 use crate::admin::{AdminCaller, AdminReply, AdminRequest};
 use crate::client::proxy::{Proxy, STOPPING};
@@ -114,12 +115,8 @@ impl Entrance {
         Arc::clone(&self.port.watched).try_acquire_many_owned(requests).ok()
     }
 
-    /// Creates the slots for a stream of keep-alives.
-    pub fn keep_alive_slots(&self) -> Slots {
-        Slots::new(
-            Arc::clone(&self.port.slow_keep_alives),
-            Arc::clone(&self.port.options.clock),
-        )
+    pub fn slow_slots(&self) -> Arc<SlowSlots> {
+        Arc::clone(&self.port.slow_slots)
     }
 
     /// Starts a task for the requests of a stream.

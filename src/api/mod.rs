@@ -34,6 +34,7 @@ mod request;
 mod response;
 mod rest;
 mod services;
+mod slow_slots;
 mod streams;
 mod telemetry;
 #[cfg(test)]

@@ -23,6 +23,7 @@ use super::forced::Pipelines;
 use super::principal::Principal;
 use super::readiness::Readiness;
 use super::request::RequestBody;
+use super::slow_slots::SlowSlots;
 use super::{Backend, Entrance, Options, cluster_header, grpc, health, host, response, rest};
 use crate::clock::BoxFuture;
 use crate::error::RequestError;
@@ -31,7 +32,7 @@ use crate::network::ForwardedRequests;
 use crate::security::{Authenticated, Denied, Security};
 use crate::server::{ConnectionState, OpenStream, is_grpc, is_http1};
 use crate::trace::{self, Trace, Traced};
-use crate::types::{ClusterId, NodeId};
+use crate::types::{ClusterId, NodeId, PartitionId};
 use crate::warning::RareWarning;
 
 /// Decides which limits apply to a call. Tests compare the paths with the descriptors.
@@ -77,14 +78,19 @@ pub struct Port {
     pub places: Arc<Semaphore>,
     /// One permit for each waiting request of the REST watches.
     pub watched: Arc<Semaphore>,
-    /// See [`limits::SLOW_KEEP_ALIVES_MAX`].
-    pub slow_keep_alives: Arc<Semaphore>,
+    pub slow_slots: Arc<SlowSlots>,
     /// See [`limits::LIST_REQUESTS_MAX`].
     pub list_permits: Arc<Semaphore>,
     /// Starts with the first health watch.
     readiness: OnceLock<Readiness>,
     refusals: RareWarning,
     other_cluster_warning: RareWarning,
+}
+
+fn slow_slots(backend: &Arc<dyn Backend>, options: &Options) -> Arc<SlowSlots> {
+    let backend = Arc::clone(backend);
+    let lacks_leader = move || (0..backend.partitions()).any(|number| !backend.knows_leader(PartitionId(number)));
+    SlowSlots::new(Arc::clone(&options.clock), lacks_leader)
 }
 
 impl Port {
@@ -101,6 +107,7 @@ impl Port {
             node: status.node_id,
             client_address: status.client_address,
             partitions: backend.partitions(),
+            slow_slots: slow_slots(&backend, &options),
             backend,
             pipelines: Arc::default(),
             security,
@@ -109,7 +116,6 @@ impl Port {
             proxies: AtomicU64::default(),
             places: Arc::clone(places),
             watched: Arc::new(Semaphore::new(limits::WATCHED_PARTITIONS_MAX)),
-            slow_keep_alives: Arc::new(Semaphore::new(limits::SLOW_KEEP_ALIVES_MAX)),
             list_permits: Arc::new(Semaphore::new(limits::LIST_REQUESTS_MAX)),
             readiness: OnceLock::new(),
             refusals: RareWarning::default(),

@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::clock::{BoxFuture, Clock};
+use super::slow_slots::SlowSlots;
+use crate::clock::BoxFuture;
 use crate::env::Spawn;
 use crate::limits;
 use crate::server::ConnectionState;
@@ -61,56 +62,28 @@ pub fn answer_each<R, T: Send + 'static, F: Future<Output = Result<T, Status>> +
     answer_up_to(limits::STREAM_REQUESTS_MAX, task, connection, requests, answer)
 }
 
-/// Each keep-alive in progress has one slot: first one of its stream, and later perhaps one of the node.
-pub struct Slots {
-    own: Arc<Semaphore>,
-    /// All streams of the node share these.
-    slow: Arc<Semaphore>,
-    clock: Arc<dyn Clock>,
-}
-
-impl Slots {
-    pub fn new(slow: Arc<Semaphore>, clock: Arc<dyn Clock>) -> Self {
-        let own = Arc::new(Semaphore::new(limits::STREAM_REQUESTS_MAX));
-        Self { own, slow, clock }
-    }
-
-    /// Waits until a request is slow, and takes a slot of the node. Only a stream that is over half full gets one:
-    /// otherwise thousands of clients with one lease each would take them all.
-    async fn take_for_slow_request(&self) -> SemaphorePermit<'_> {
-        loop {
-            self.clock.sleep(limits::KEEP_ALIVE_SLOW_AFTER).await;
-            if self.own.available_permits() < limits::STREAM_REQUESTS_MAX / 2
-                && let Ok(slot) = self.slow.try_acquire()
-            {
-                return slot;
-            }
-        }
-    }
-}
-
-/// Like [`answer_each`], but a slow request makes room for the next one. Otherwise keep-alives that wait for a leader
+/// Like [`answer_each`], but a request may move to a `slow` slot. Otherwise keep-alives that wait for a leader
 /// would fill the stream, and the leases of healthy partitions would end. Kahuna replies `MustRetry` in this case;
 /// etcd's protocol has no such reply.
 pub fn answer_keep_alives<R, T: Send + 'static, F: Future<Output = Result<T, Status>> + Send + 'static>(
     task: StreamTask,
     connection: ConnectionState,
-    slots: Slots,
+    slow: Arc<SlowSlots>,
     requests: impl Stream<Item = Result<R, Status>>,
     answer: impl Fn(R) -> F,
 ) -> impl Stream<Item = Result<T, Status>> {
-    let slots = Arc::new(slots);
-    let own = Arc::clone(&slots.own);
+    let slots = Arc::new(Semaphore::new(limits::STREAM_REQUESTS_MAX));
+    let own = Arc::clone(&slots);
     // The semaphore is never closed, so each `slot` is `Ok`.
     let requests = requests.and_then(move |request| Arc::clone(&own).acquire_owned().map(|slot| Ok((request, slot))));
     let answer = move |(request, slot)| {
-        let (mut work, slots) = (Box::pin(answer(request)), Arc::clone(&slots));
+        let (mut work, slots, slow) = (Box::pin(answer(request)), Arc::clone(&slots), Arc::clone(&slow));
         async move {
             tokio::select! {
                 biased;
                 // The reply keeps the slot until the client reads it.
                 reply = &mut work => Ok((reply?, Some(slot))),
-                _slow_slot = slots.take_for_slow_request() => {
+                _slow_slot = slow.take(&slots) => {
                     drop(slot);
                     Ok((work.await?, None))
                 }
@@ -261,12 +234,8 @@ mod tests {
         first.closed().await;
     }
 
-    fn slow_slots() -> Arc<Semaphore> {
-        Semaphore::new(limits::SLOW_KEEP_ALIVES_MAX).into()
-    }
-
     /// The replies to `count` keep-alives, of which the first `hung` never end.
-    fn keep_alives(count: usize, hung: usize, slow: Arc<Semaphore>) -> impl Stream<Item = usize> + Unpin {
+    fn keep_alives(count: usize, hung: usize, lacks_leader: bool) -> impl Stream<Item = usize> + Unpin {
         let answer = move |number| async move {
             if number < hung {
                 std::future::pending::<()>().await;
@@ -274,18 +243,23 @@ mod tests {
             Ok(number)
         };
         let (task, requests) = (StreamTask::start(&TokioSpawn), stream::iter((0..count).map(Ok)));
-        let slots = Slots::new(slow, paused::clock());
+        let slots = SlowSlots::new(paused::clock(), move || lacks_leader);
         let replies = answer_keep_alives(task, ConnectionState::default(), slots, requests, answer);
         Box::pin(replies.map(Result::unwrap))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn slow_keep_alives_have_a_higher_limit() {
-        let limit = limits::STREAM_KEEP_ALIVES_MAX;
-        for (hung, expected) in [(limit - 1, Some(limit - 1)), (limit, None)] {
+    async fn slow_keep_alives_have_a_higher_limit_only_while_a_leader_is_missing() {
+        let (low, high) = (limits::STREAM_REQUESTS_MAX, limits::STREAM_KEEP_ALIVES_MAX);
+        for (lacks_leader, hung, expected) in [
+            (false, low - 1, Some(low - 1)),
+            (false, low, None),
+            (true, high - 1, Some(high - 1)),
+            (true, high, None),
+        ] {
             let timeout = paused::clock().sleep(100 * limits::KEEP_ALIVE_SLOW_AFTER);
             assert_eq!(
-                keep_alives(hung + 1, hung, slow_slots())
+                keep_alives(hung + 1, hung, lacks_leader)
                     .take_until(timeout)
                     .next()
                     .await,
@@ -301,9 +275,10 @@ mod tests {
             (100, 20 * 100),
             (1_000, 20 * limits::STREAM_REQUESTS_MAX + limits::SLOW_KEEP_ALIVES_MAX),
         ] {
-            let (connection, slow, clock) = (ConnectionState::default(), slow_slots(), paused::clock());
+            let (connection, clock) = (ConnectionState::default(), paused::clock());
+            let slow = SlowSlots::new(clock.clone(), || true);
             let open = |_| {
-                let (task, slots) = (StreamTask::start(&TokioSpawn), Slots::new(slow.clone(), clock.clone()));
+                let (task, slots) = (StreamTask::start(&TokioSpawn), slow.clone());
                 let hang = |_| std::future::pending::<Result<(), _>>();
                 answer_keep_alives(task, connection.clone(), slots, stream::iter((0..count).map(Ok)), hang).boxed()
             };
@@ -312,7 +287,7 @@ mod tests {
             assert_eq!(replies.by_ref().take_until(timeout).count().await, 0);
             let shared = limits::CONNECTION_STREAM_REQUESTS_MAX - connection.stream_permits().available_permits();
             assert_eq!(shared + 20, expected);
-            assert_eq!(slow.available_permits() == limits::SLOW_KEEP_ALIVES_MAX, count == 100);
+            assert_eq!(slow.available() == limits::SLOW_KEEP_ALIVES_MAX, count == 100);
         }
     }
 
@@ -323,7 +298,7 @@ mod tests {
         let replies = answer_keep_alives(
             task,
             connection,
-            Slots::new(slow_slots(), clock.clone()),
+            SlowSlots::new(clock.clone(), || true),
             stream::repeat(Ok(())),
             async |()| Ok(()),
         );

@@ -71,7 +71,7 @@ pub const WATCHED_PARTITIONS_MAX: usize = PIPELINE_WAITERS_MAX;
 pub const WATCH_WEIGHT_MIN: u32 = 16;
 /// The maximum number of requests in progress in one stream of Kahuna or etcd. At the limit, the stream is not read.
 pub const STREAM_REQUESTS_MAX: usize = 256;
-/// A keep-alive of etcd that takes longer is slow.
+/// A keep-alive of etcd that takes longer is slow, if a partition has no leader.
 pub const KEEP_ALIVE_SLOW_AFTER: Duration = Duration::from_millis(100);
 /// The maximum number of slow keep-alives of a node that do not count towards [`STREAM_REQUESTS_MAX`].
 pub const SLOW_KEEP_ALIVES_MAX: usize = CONNECTION_STREAM_REQUESTS_MAX / 2;

@@ -111,7 +111,7 @@ impl pb::lease_server::Lease for EtcdApi {
         let etcd = Etcd::of(&requests);
         let entrance = etcd.entrance.clone();
         let renew = move |request: pb::LeaseKeepAliveRequest| etcd.clone().renew(request.id);
-        let (connection, slots) = (entrance.connection.clone(), entrance.keep_alive_slots());
+        let (connection, slots) = (entrance.connection.clone(), entrance.slow_slots());
         let renewals = answer_keep_alives(entrance.stream_task(), connection, slots, requests.into_inner(), renew);
         Ok(Response::new(entrance.replies(renewals)))
     }

@@ -119,7 +119,7 @@ fn busy(holder: Holder, wanted: &Acquire) -> Problem {
     let reason = match holder.is_lost {
         // `wanted` has no identity yet.
         false if holder.owner.as_bytes() == wanted.owner.as_bytes() => {
-            ". This call has the same owner. To prolong that hold, send its `acquisition` and `permits`; to change them, unlock first"
+            ". This call has the same owner. To prolong that hold, send its `acquisition` and `permits`; to hold it with fewer permits, unlock first"
         }
         false if wanted.permits.0 > 1 => {
             ". The permits of this call or of a holder allow no further holder, others wait in line, or this owner has a hold with more permits; see GET /v1/locks"
