@@ -638,3 +638,15 @@ def test_a_busy_reply_explains_why_a_holder_that_looks_compatible_is_not(followe
     assert "the same owner" in lock(follower, name, "a").json()["detail"]
     assert "no further holder" in lock(follower, name, "c", permits=2).json()["detail"]
     assert lock(follower, name, "c").json()["detail"].endswith(" ms")
+
+
+def test_numbers_have_the_range_of_the_description(follower, name):
+    """Symptom: the description said int64, but greater numbers were accepted."""
+    for call, field in (lock, "acquisition"), (lock, "wait_ms"), (unlock, "acquisition"), (unlock, "fencing_token"):
+        assert problem(call(follower, name, "a", **{field: 2**63})) == (400, "invalid-input")
+    success(lock(follower, name, "a", acquisition=2**63 - 1, wait_ms=2**63 - 1))
+
+
+def test_the_length_of_a_text_is_in_bytes(follower, name):
+    assert "258 bytes" in lock(follower, name, "\u00e4" * 129).json()["detail"]
+    success(lock(follower, name, "\u00e4" * 128))

@@ -10,7 +10,7 @@ use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::extract::whole_ms;
+use super::extract::{int64, whole_ms};
 use super::problem::{Kind, Problem};
 use super::{Json, Node, answer, respond};
 use crate::client::ClientError;
@@ -46,8 +46,8 @@ pub struct Lock {
     #[serde(default, deserialize_with = "whole_ms")]
     #[schema(maximum = 86_400_000)]
     lock_delay_ms: u32,
-    /// A random number that distinguishes several acquisitions of one owner. Use the same number in a retry.
-    #[serde(default)]
+    /// A random number from 1 to 2^63 - 1 that distinguishes the acquisitions of one owner. Use it again in a retry.
+    #[serde(default, deserialize_with = "int64")]
     acquisition: u64,
 }
 
@@ -145,10 +145,10 @@ pub struct Extend {
     #[schema(minimum = 1, maximum = 86_400_000, example = 30_000)]
     ttl_ms: u64,
     /// Identifies the hold, so that a delayed call cannot affect a later one. Default: any hold of the owner.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "int64")]
     fencing_token: u64,
     /// Identifies the hold if its token is not known.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "int64")]
     acquisition: u64,
     /// The owner has finished, and keeps the lock closed for exactly this lease. Only then may the lease become
     /// shorter.
@@ -205,6 +205,7 @@ pub struct SetInfo {
     /// As in the call that has taken the lock.
     #[schema(min_length = 1, max_length = 256)]
     owner: String,
+    #[serde(deserialize_with = "int64")]
     fencing_token: u64,
     #[schema(max_length = 4096)]
     info: String,
@@ -240,6 +241,7 @@ struct Hold {
     /// The name of the lock.
     #[schema(min_length = 1, max_length = 1024, example = "orders/42")]
     resource: String,
+    #[serde(deserialize_with = "int64")]
     fencing_token: u64,
 }
 
@@ -287,10 +289,10 @@ pub struct Unlock {
     #[schema(min_length = 1, max_length = 256)]
     owner: String,
     /// Identifies the hold, so that a delayed call cannot affect a later one. Default: any hold of the owner.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "int64")]
     fencing_token: u64,
     /// Identifies the hold if its token is not known.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "int64")]
     acquisition: u64,
 }
 
@@ -326,6 +328,7 @@ pub struct ForceRelease {
     #[schema(min_length = 1, max_length = 1024, example = "orders/42")]
     resource: String,
     /// The hold to end. So a later hold is never ended by mistake.
+    #[serde(deserialize_with = "int64")]
     fencing_token: u64,
     /// The lock opens at once, also if its owner has set a lock delay.
     #[serde(default)]

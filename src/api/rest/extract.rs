@@ -96,11 +96,21 @@ pub fn whole_ms<'de, D: Deserializer<'de>, T: TryFrom<u64>>(field: D) -> Result<
     let value = Value::deserialize(field)?;
     // A whole `f64` is printed without a point.
     let ms = value.as_u64().or_else(|| value.as_f64()?.to_string().parse().ok());
+    // The same range as in `int64`.
+    let ms = ms.filter(|ms| i64::try_from(*ms).is_ok());
     ms.and_then(|ms| T::try_from(ms).ok()).ok_or_else(|| {
         D::Error::custom(format!(
             "found {value}; give a whole number of milliseconds, such as 30000, that is not negative and not too large"
         ))
     })
+}
+
+/// Reads a number in the range that the OpenAPI description states for a `u64`.
+pub fn int64<'de, D: Deserializer<'de>>(field: D) -> Result<u64, D::Error> {
+    match u64::deserialize(field)? {
+        number if i64::try_from(number).is_ok() => Ok(number),
+        number => Err(D::Error::custom(format!("found {number}; give a number below 2^63"))),
+    }
 }
 
 /// The parameters in a query string.
