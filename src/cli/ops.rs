@@ -239,7 +239,7 @@ pub async fn force_release(args: ForceReleaseArgs, client: &Client, output: Outp
     report(&args.name, None, outcome, output)
 }
 
-/// Sets a new lease for a held lock.
+/// Prolongs the lease of a held lock.
 ///
 /// # Errors
 /// [`Failure`] if there is no outcome.

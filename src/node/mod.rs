@@ -306,7 +306,7 @@ impl Node {
 
 /// Returns whether it has warned.
 fn warn_if_needed_for_majority(node: &NodeHandle) -> bool {
-    let partitions = node.missing_voters_by_partition();
+    let partitions = node.partitions_that_need_this_node();
     let count = partitions.len();
     if count > 0 {
         tracing::warn!(

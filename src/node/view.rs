@@ -131,16 +131,11 @@ impl NodeHandle {
             .collect()
     }
 
-    /// The number of partitions with keys that have no majority without this node, because other voters are down,
-    /// are stopping, have a hung disk, or have not connected yet. Partitions with one or two voters always need each
-    /// of them, and do not count.
+    /// The missing voters of each partition with keys that has no majority without this node. They are down, are
+    /// stopping, have a hung disk, or have not connected yet. Partitions with one or two voters always need each of
+    /// them, and do not count.
     #[must_use]
-    pub fn partitions_that_need_this_node(&self) -> usize {
-        self.missing_voters_by_partition().len()
-    }
-
-    /// The unavailable voters of each partition that [`Self::partitions_that_need_this_node`] counts.
-    pub(super) fn missing_voters_by_partition(&self) -> Vec<Vec<NodeId>> {
+    pub fn partitions_that_need_this_node(&self) -> Vec<Vec<NodeId>> {
         let (own, Inner { directory, inbound, .. }) = (self.id(), &*self.0);
         // `is_live` alone is too slow here. It stays true for two election timeouts after a node has stopped, and it is
         // false until the first heartbeat of a new node.

@@ -29,10 +29,12 @@ async fn a_node_is_needed_for_the_majority_only_while_another_is_down() {
     let mut cluster = Cluster::start(3).await;
     cluster.replicate("a").await;
     let first = cluster.handle(1);
-    eventually(|| first.is_live(NodeId(2)) && first.is_live(NodeId(3)) && first.partitions_that_need_this_node() == 0)
-        .await;
+    eventually(|| {
+        first.is_live(NodeId(2)) && first.is_live(NodeId(3)) && first.partitions_that_need_this_node().is_empty()
+    })
+    .await;
     cluster.stop(3).await;
-    eventually(|| first.partitions_that_need_this_node() == 1).await;
+    eventually(|| first.partitions_that_need_this_node().len() == 1).await;
     cluster.close().await;
 }
 
@@ -40,6 +42,6 @@ async fn a_node_is_needed_for_the_majority_only_while_another_is_down() {
 async fn a_single_node_does_not_count_as_needed_for_a_majority() {
     let cluster = Cluster::start(1).await;
     cluster.replicate("a").await;
-    assert_eq!(cluster.handle(1).partitions_that_need_this_node(), 0);
+    assert!(cluster.handle(1).partitions_that_need_this_node().is_empty());
     cluster.close().await;
 }

@@ -59,11 +59,11 @@ async fn a_node_is_needed_when_another_one_has_just_stopped() {
         let (mut nodes, _) = start_three(&clock).await;
         clock.sleep(Duration::from_secs(10)).await;
         let first = nodes[&NodeId(1)].handle();
-        assert_eq!(first.partitions_that_need_this_node(), 0);
+        assert!(first.partitions_that_need_this_node().is_empty());
 
         let expect_needed = async |after| {
             clock.sleep(after).await;
-            assert_eq!(first.partitions_that_need_this_node(), 1);
+            assert_eq!(first.partitions_that_need_this_node(), [[NodeId(3)]]);
         };
         let third = nodes.remove(&NodeId(3)).unwrap();
         match stops_slowly {
@@ -82,7 +82,10 @@ async fn a_node_that_has_just_learned_its_leader_is_not_needed() {
         for step in 0..150 {
             clock.sleep(STEP).await;
             let has_leader = node.leader(PartitionId(0)).is_some();
-            assert!(!has_leader || node.partitions_that_need_this_node() == 0, "step {step}");
+            assert!(
+                !has_leader || node.partitions_that_need_this_node().is_empty(),
+                "step {step}"
+            );
         }
         assert!(node.leader(PartitionId(0)).is_some());
     };
