@@ -10,15 +10,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tonic::Status;
 
 use super::audit;
+use super::etcd::SlowKeepAlives;
 use super::forced::Notices;
 use super::metrics::Exporter;
 use super::port::Port;
 use super::principal::Principal;
-use super::slow_slots::SlowSlots;
 use super::streams::StreamTask;
 use super::telemetry::Telemetry;
 use crate::admin::{AdminCaller, AdminReply, AdminRequest};
-use crate::client::proxy::{Proxy, STOPPING};
+use crate::client::proxy::{Proxy, ProxyPermits, STOPPING};
 use crate::client::{CallOptions, Caller, Client, ClientEnv};
 use crate::clock::{BoxFuture, Clock};
 use crate::config::CLIENT_ADDRESS_DEFAULT;
@@ -29,7 +29,7 @@ use crate::server::ConnectionState;
 use crate::service::{OutcomeCallback, TIMEOUT_DEFAULT};
 use crate::status::NodeStatus;
 use crate::trace;
-use crate::types::{ClusterId, NodeId, PartitionId, Resource, Term};
+use crate::types::{ClusterId, Identity, NodeId, PartitionId, Resource, Term};
 use crate::wire::timeout_for_node;
 
 /// The header or metadata with the client address of the leader.
@@ -104,8 +104,11 @@ impl Entrance {
                 .with_timeout(self.timeout),
             port.partitions,
             self.principal.identity(),
-            Arc::clone(&port.places),
-            self.connection.lease_permits(),
+            ProxyPermits {
+                places: Arc::clone(&port.places),
+                revocation_requests: Arc::clone(&port.revocation_requests),
+                lease_requests: self.connection.lease_permits(),
+            },
             port.stop.clone(),
         )
     }
@@ -115,8 +118,8 @@ impl Entrance {
         Arc::clone(&self.port.watched).try_acquire_many_owned(requests).ok()
     }
 
-    pub fn slow_slots(&self) -> Arc<SlowSlots> {
-        Arc::clone(&self.port.slow_slots)
+    pub fn slow_keep_alives(&self) -> Arc<SlowKeepAlives> {
+        Arc::clone(&self.port.slow_keep_alives)
     }
 
     /// Starts a task for the requests of a stream.
@@ -182,6 +185,10 @@ impl Entrance {
     /// Whether the sender is another node, which forwards requests.
     pub fn is_peer(&self) -> bool {
         matches!(*self.principal, Principal::Peer)
+    }
+
+    pub fn identity(&self) -> Identity {
+        self.principal.identity()
     }
 
     /// The permissions of the sender, for display.

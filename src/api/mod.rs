@@ -34,7 +34,6 @@ mod request;
 mod response;
 mod rest;
 mod services;
-mod slow_slots;
 mod streams;
 mod telemetry;
 #[cfg(test)]
@@ -136,7 +135,7 @@ impl Listener {
         let serving = self.serve_routes(bounds, partitions, port.guard(routes), stop.clone());
         let leaving = async {
             stop.cancelled().await;
-            wait_until_waiters_left(&places, &*clock).await;
+            wait_until_places_are_free(&places, &*clock).await;
             let _ = waiters_left.send(());
         };
         tokio::join!(serving, leaving);
@@ -156,7 +155,7 @@ impl Listener {
 
 /// Waits until all waiters have left their lines and all revocations have ended, and so have returned their permits.
 /// That may need the next leader of a partition, so this takes as long as a hand-over.
-async fn wait_until_waiters_left(places: &Semaphore, clock: &dyn Clock) {
+async fn wait_until_places_are_free(places: &Semaphore, clock: &dyn Clock) {
     let all = u32::try_from(limits::PLACES_KEPT_MAX).expect("the limit is small");
     tokio::select! {
         biased;

@@ -19,11 +19,11 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::service::Routes;
 
+use super::etcd::SlowKeepAlives;
 use super::forced::Pipelines;
 use super::principal::Principal;
 use super::readiness::Readiness;
 use super::request::RequestBody;
-use super::slow_slots::SlowSlots;
 use super::{Backend, Entrance, Options, cluster_header, grpc, health, host, response, rest};
 use crate::clock::BoxFuture;
 use crate::error::RequestError;
@@ -76,9 +76,11 @@ pub struct Port {
     pub proxies: AtomicU64,
     /// The places in lines that the proxies keep.
     pub places: Arc<Semaphore>,
+    /// See [`limits::REVOCATION_REQUESTS_MAX`].
+    pub revocation_requests: Arc<Semaphore>,
     /// One permit for each waiting request of the REST watches.
     pub watched: Arc<Semaphore>,
-    pub slow_slots: Arc<SlowSlots>,
+    pub slow_keep_alives: Arc<SlowKeepAlives>,
     /// See [`limits::LIST_REQUESTS_MAX`].
     pub list_permits: Arc<Semaphore>,
     /// Starts with the first health watch.
@@ -87,10 +89,10 @@ pub struct Port {
     other_cluster_warning: RareWarning,
 }
 
-fn slow_slots(backend: &Arc<dyn Backend>, options: &Options) -> Arc<SlowSlots> {
+fn slow_keep_alives(backend: &Arc<dyn Backend>, options: &Options) -> Arc<SlowKeepAlives> {
     let backend = Arc::clone(backend);
     let lacks_leader = move || (0..backend.partitions()).any(|number| !backend.knows_leader(PartitionId(number)));
-    SlowSlots::new(Arc::clone(&options.clock), lacks_leader)
+    SlowKeepAlives::new(Arc::clone(&options.clock), lacks_leader)
 }
 
 impl Port {
@@ -107,7 +109,7 @@ impl Port {
             node: status.node_id,
             client_address: status.client_address,
             partitions: backend.partitions(),
-            slow_slots: slow_slots(&backend, &options),
+            slow_keep_alives: slow_keep_alives(&backend, &options),
             backend,
             pipelines: Arc::default(),
             security,
@@ -115,6 +117,7 @@ impl Port {
             stop,
             proxies: AtomicU64::default(),
             places: Arc::clone(places),
+            revocation_requests: Arc::new(Semaphore::new(limits::REVOCATION_REQUESTS_MAX)),
             watched: Arc::new(Semaphore::new(limits::WATCHED_PARTITIONS_MAX)),
             list_permits: Arc::new(Semaphore::new(limits::LIST_REQUESTS_MAX)),
             readiness: OnceLock::new(),

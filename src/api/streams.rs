@@ -7,12 +7,11 @@ use std::future::ready;
 use std::sync::Arc;
 
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use futures_util::{Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::slow_slots::SlowSlots;
 use crate::clock::BoxFuture;
 use crate::env::Spawn;
 use crate::limits;
@@ -59,48 +58,22 @@ pub fn answer_each<R, T: Send + 'static, F: Future<Output = Result<T, Status>> +
     requests: impl Stream<Item = Result<R, Status>>,
     answer: impl Fn(R) -> F,
 ) -> impl Stream<Item = Result<T, Status>> {
-    answer_up_to(limits::STREAM_REQUESTS_MAX, task, connection, requests, answer)
+    let answer = move |request, permit| answer(request).map_ok(|reply| (reply, permit));
+    answer_with_permits(limits::STREAM_REQUESTS_MAX, task, connection, requests, answer)
+        .map_ok(|(reply, _permit)| reply)
 }
 
-/// Like [`answer_each`], but a request may move to a `slow` slot. Otherwise keep-alives that wait for a leader
-/// would fill the stream, and the leases of healthy partitions would end. Kahuna replies `MustRetry` in this case;
-/// etcd's protocol has no such reply.
-pub fn answer_keep_alives<R, T: Send + 'static, F: Future<Output = Result<T, Status>> + Send + 'static>(
-    task: StreamTask,
-    connection: ConnectionState,
-    slow: Arc<SlowSlots>,
-    requests: impl Stream<Item = Result<R, Status>>,
-    answer: impl Fn(R) -> F,
-) -> impl Stream<Item = Result<T, Status>> {
-    let slots = Arc::new(Semaphore::new(limits::STREAM_REQUESTS_MAX));
-    let own = Arc::clone(&slots);
-    // The semaphore is never closed, so each `slot` is `Ok`.
-    let requests = requests.and_then(move |request| Arc::clone(&own).acquire_owned().map(|slot| Ok((request, slot))));
-    let answer = move |(request, slot)| {
-        let (mut work, slots, slow) = (Box::pin(answer(request)), Arc::clone(&slots), Arc::clone(&slow));
-        async move {
-            tokio::select! {
-                biased;
-                // The reply keeps the slot until the client reads it.
-                reply = &mut work => Ok((reply?, Some(slot))),
-                _slow_slot = slow.take(&slots) => {
-                    drop(slot);
-                    Ok((work.await?, None))
-                }
-            }
-        }
-    };
-    answer_up_to(limits::STREAM_KEEP_ALIVES_MAX, task, connection, requests, answer).map_ok(|(reply, _slot)| reply)
-}
-
+/// Like [`answer_each`], with another limit. `answer` gets the permit of the request, and should keep it in the reply:
+/// a reply that the client has not read counts too.
+///
 /// Each stream has one permit of its own. Further requests in progress need the permits of the connection.
 /// They do not wait for one: requests for a partition without a leader would delay all others.
-fn answer_up_to<R, T: Send + 'static, F: Future<Output = Result<T, Status>> + Send + 'static>(
+pub fn answer_with_permits<R, T: Send + 'static, F: Future<Output = Result<T, Status>> + Send + 'static>(
     requests_max: usize,
     task: StreamTask,
     connection: ConnectionState,
     requests: impl Stream<Item = Result<R, Status>>,
-    answer: impl Fn(R) -> F,
+    answer: impl Fn(R, OwnedSemaphorePermit) -> F,
 ) -> impl Stream<Item = Result<T, Status>> {
     let (own, shared) = (Arc::new(Semaphore::new(1)), connection.stream_permits());
     let admit = move |request: Result<R, Status>| {
@@ -108,7 +81,7 @@ fn answer_up_to<R, T: Send + 'static, F: Future<Output = Result<T, Status>> + Se
         Ok((request?, take(&own).or_else(|| take(&shared)).ok_or_else(too_many)?))
     };
     let start = move |(request, permit)| {
-        let (work, (sender, reply)) = (answer(request), oneshot::channel());
+        let (work, (sender, reply)) = (answer(request, permit), oneshot::channel());
         let mut unread = connection.new_reply_counter();
         task.run(async {
             let result = work.await;
@@ -116,8 +89,6 @@ fn answer_up_to<R, T: Send + 'static, F: Future<Output = Result<T, Status>> + Se
             drop(sender.send((result, unread)));
         });
         async {
-            // A reply that the client has not read counts too.
-            let _permit = permit;
             let (result, _unread) = reply
                 .await
                 .map_err(|_| Status::unknown("the node dropped the request"))?;
@@ -142,10 +113,9 @@ fn too_many() -> Status {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::stream;
+    use futures_util::{FutureExt as _, stream};
 
     use super::*;
-    use crate::clock::paused;
     use crate::env::TokioSpawn;
 
     /// The replies of the only stream of a connection.
@@ -232,80 +202,6 @@ mod tests {
         second.send(2).unwrap();
         assert_eq!(Box::pin(replies).next().await.unwrap().unwrap(), 2);
         first.closed().await;
-    }
-
-    /// The replies to `count` keep-alives, of which the first `hung` never end.
-    fn keep_alives(count: usize, hung: usize, lacks_leader: bool) -> impl Stream<Item = usize> + Unpin {
-        let answer = move |number| async move {
-            if number < hung {
-                std::future::pending::<()>().await;
-            }
-            Ok(number)
-        };
-        let (task, requests) = (StreamTask::start(&TokioSpawn), stream::iter((0..count).map(Ok)));
-        let slots = SlowSlots::new(paused::clock(), move || lacks_leader);
-        let replies = answer_keep_alives(task, ConnectionState::default(), slots, requests, answer);
-        Box::pin(replies.map(Result::unwrap))
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn slow_keep_alives_have_a_higher_limit_only_while_a_leader_is_missing() {
-        let (low, high) = (limits::STREAM_REQUESTS_MAX, limits::STREAM_KEEP_ALIVES_MAX);
-        for (lacks_leader, hung, expected) in [
-            (false, low - 1, Some(low - 1)),
-            (false, low, None),
-            (true, high - 1, Some(high - 1)),
-            (true, high, None),
-        ] {
-            let timeout = paused::clock().sleep(100 * limits::KEEP_ALIVE_SLOW_AFTER);
-            assert_eq!(
-                keep_alives(hung + 1, hung, lacks_leader)
-                    .take_until(timeout)
-                    .next()
-                    .await,
-                expected
-            );
-        }
-    }
-
-    /// Symptom: during one election, 20 streams used up the permits of their connection, and all of them ended.
-    #[tokio::test(start_paused = true)]
-    async fn only_crowded_streams_take_slots_of_the_node_and_all_share_one_limit() {
-        for (count, expected) in [
-            (100, 20 * 100),
-            (1_000, 20 * limits::STREAM_REQUESTS_MAX + limits::SLOW_KEEP_ALIVES_MAX),
-        ] {
-            let (connection, clock) = (ConnectionState::default(), paused::clock());
-            let slow = SlowSlots::new(clock.clone(), || true);
-            let open = |_| {
-                let (task, slots) = (StreamTask::start(&TokioSpawn), slow.clone());
-                let hang = |_| std::future::pending::<Result<(), _>>();
-                answer_keep_alives(task, connection.clone(), slots, stream::iter((0..count).map(Ok)), hang).boxed()
-            };
-            let mut replies = stream::select_all((0..20).map(open));
-            let timeout = clock.sleep(10 * limits::KEEP_ALIVE_SLOW_AFTER);
-            assert_eq!(replies.by_ref().take_until(timeout).count().await, 0);
-            let shared = limits::CONNECTION_STREAM_REQUESTS_MAX - connection.stream_permits().available_permits();
-            assert_eq!(shared + 20, expected);
-            assert_eq!(slow.available() == limits::SLOW_KEEP_ALIVES_MAX, count == 100);
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_client_that_reads_slowly_does_not_get_the_higher_limit() {
-        let (connection, clock) = (ConnectionState::default(), paused::clock());
-        let (task, permits) = (StreamTask::start(&TokioSpawn), connection.stream_permits());
-        let replies = answer_keep_alives(
-            task,
-            connection,
-            SlowSlots::new(clock.clone(), || true),
-            stream::repeat(Ok(())),
-            async |()| Ok(()),
-        );
-        let pause = |_| clock.sleep(2 * limits::KEEP_ALIVE_SLOW_AFTER);
-        let mut replies = Box::pin(replies);
-        replies.by_ref().take(10).for_each(pause).await;
-        assert!(limits::CONNECTION_STREAM_REQUESTS_MAX - permits.available_permits() < limits::STREAM_REQUESTS_MAX);
     }
 
     /// Symptom: after a request of Kahuna that was too large, earlier callers held locks and were not told.

@@ -48,7 +48,7 @@ pub const PIPELINE_WAITERS_MAX: usize = 16 * 1024;
 pub const PIPELINE_NOTICES_MAX: usize = 256;
 /// The maximum number of requests in progress that a node may forward: all except those in pipelines without `forward`.
 /// It applies separately to waiters, watches, renewals and other requests. Above it, they are refused as overloaded.
-pub const FORWARDED_REQUESTS_MAX: usize = 64 * 1024;
+pub const FORWARDED_REQUESTS_MAX: usize = 80 * 1024;
 /// The maximum number of requests without a reply that a node has forwarded to one leader. Further ones wait at the
 /// node. The rest of the leader's pipeline is left for renewals. `client/grpc/window.rs` says which requests count.
 pub const FORWARD_WINDOW_REQUESTS: usize = PIPELINE_REQUESTS_MAX / 4 * 3;
@@ -59,9 +59,12 @@ pub const PLACES_KEPT_MAX: usize = PIPELINE_WAITERS_MAX;
 /// Above this number of places, a `Lock` of etcd first reads from its partition. So calls to a partition without a
 /// leader cannot take all places.
 pub const PLACES_UNCHECKED_MAX: usize = PLACES_KEPT_MAX / 16;
-/// A revocation of a lease takes a place, so that it can continue after its call was cancelled. If this many places are
-/// taken, it takes none, and ends with its call. So revocations that wait for a leader cannot take all places.
+/// A revocation of a lease takes a place, so that it can continue after its call was cancelled. If the node keeps this
+/// many places of any kind, a revocation runs inside its call. So those that wait for a leader cannot take all places.
 pub const PLACES_FOR_REVOCATIONS_MAX: usize = PLACES_KEPT_MAX / 4;
+/// The maximum number of requests of all revocations that have a place, without one request of each. At the limit, a
+/// revocation sends one request at a time. The limit of a connection does not work for them, because they outlive it.
+pub const REVOCATION_REQUESTS_MAX: usize = 8 * 1024;
 /// The maximum number of waiting requests of all REST watches at one node. A watch has one in each partition that it
 /// watches. Above it, a new watch is refused. The pipeline to a leader takes as many; if other watches also use it,
 /// some are retried.
@@ -71,10 +74,13 @@ pub const WATCHED_PARTITIONS_MAX: usize = PIPELINE_WAITERS_MAX;
 pub const WATCH_WEIGHT_MIN: u32 = 16;
 /// The maximum number of requests in progress in one stream of Kahuna or etcd. At the limit, the stream is not read.
 pub const STREAM_REQUESTS_MAX: usize = 256;
-/// A keep-alive of etcd that takes longer is slow, if a partition has no leader.
+/// The minimum age of a slow keep-alive of etcd, and the interval of its checks. `api/etcd/keep_alives.rs` has the rule.
 pub const KEEP_ALIVE_SLOW_AFTER: Duration = Duration::from_millis(100);
-/// The maximum number of slow keep-alives of a node that do not count towards [`STREAM_REQUESTS_MAX`].
-pub const SLOW_KEEP_ALIVES_MAX: usize = CONNECTION_STREAM_REQUESTS_MAX / 2;
+/// A keep-alive becomes slow only if more than this number count towards the limit of its stream.
+pub const STREAM_CROWDED_ABOVE: usize = STREAM_REQUESTS_MAX / 2;
+/// The maximum number of slow keep-alives of a node. They count neither towards [`STREAM_REQUESTS_MAX`] nor towards
+/// [`CONNECTION_STREAM_REQUESTS_MAX`]. At the limit, no further one becomes slow.
+pub const SLOW_KEEP_ALIVES_MAX: usize = 8 * 1024;
 /// The maximum number of keep-alives in progress in one stream, with the slow ones. At the limit, it is not read.
 pub const STREAM_KEEP_ALIVES_MAX: usize = SLOW_KEEP_ALIVES_MAX / 2;
 /// The maximum number of requests in progress in all streams of Kahuna and etcd on one connection, without the first

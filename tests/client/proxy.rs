@@ -1,7 +1,9 @@
 //! Leases of etcd and waiting calls of REST whose requests are delayed or lost.
 
+use std::collections::BTreeSet;
+
 use kapu::client::ClientError;
-use kapu::client::proxy::{LeaseId, Proxy};
+use kapu::client::proxy::{LeaseId, Proxy, ProxyPermits};
 use kapu::clock::Clock as _;
 use kapu::types::{FencingToken, Identity, Info};
 use tokio::sync::{Semaphore, oneshot};
@@ -14,15 +16,9 @@ fn proxy_of(client: Client, partitions: u32) -> Proxy {
 }
 
 fn proxy_with(stop: CancellationToken, places_taken: usize, client: Client, partitions: u32) -> Proxy {
-    let places = Semaphore::new(kapu::limits::PLACES_KEPT_MAX - places_taken).into();
-    Proxy::new(
-        client,
-        partitions,
-        Identity::default(),
-        places,
-        Semaphore::new(kapu::limits::CONNECTION_LEASE_REQUESTS_MAX).into(),
-        stop,
-    )
+    let permits = ProxyPermits::default();
+    permits.places.forget_permits(places_taken);
+    Proxy::new(client, partitions, Identity::default(), permits, stop)
 }
 
 struct Setup {
@@ -210,6 +206,37 @@ fn a_revocation_at_a_crowded_node_works_but_ends_with_its_call() {
     assert_eq!(percent_held_after_cancelled_revocation(limit - 1, AFTER_FIRST_READ), 0);
     assert_eq!(percent_held_after_cancelled_revocation(limit, AFTER_FIRST_READ), 100);
     assert_eq!(percent_held_after_cancelled_revocation(limit, 100), 0);
+}
+
+/// The limit of a connection is not enough: a client can cancel its revocations, connect again, and start more.
+#[test]
+fn the_requests_of_a_revocation_count_towards_a_limit_of_the_node() {
+    let mut executor = Executor::new();
+    let (world, cluster) = (executor.world.clone(), Cluster::new(&executor.world, 32, 1));
+    let permits = ProxyPermits {
+        revocation_requests: Semaphore::new(5).into(),
+        ..ProxyPermits::default()
+    };
+    let (client, stop) = (client(&world, &cluster, 1), CancellationToken::new());
+    let proxy = Proxy::new(client, 32, Identity::default(), permits, stop);
+    executor.block_on(async move {
+        let lease = lease_with_many_locks(&proxy).await;
+        for (partition, leader) in (0..).zip(&mut cluster.lock().leaders) {
+            leader.take_if(|_| partition != lease.0 % 32);
+        }
+        cluster.lock().attempts.clear();
+        tokio::select! {
+            biased;
+            revoked = proxy.revoke(lease) => panic!("{revoked:?}"),
+            () = world.sleep(ms(1_000)) => {}
+        }
+        let session = |(_, request): &(String, Request)| match request {
+            Request::Command(Command::Unlock { resource, .. }) => Some(resource.clone()),
+            _ => None,
+        };
+        let closing = BTreeSet::from_iter(cluster.lock().attempts.iter().filter_map(session));
+        assert_eq!(closing.len(), 1 + 5);
+    });
 }
 
 const SESSION: &str = ".session/0/s";

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use etcd_client::{Client, Error, LeaseGrantOptions, LeaseTimeToLiveOptions, LockOptions, LockResponse};
 use futures_util::{StreamExt as _, stream};
 use http_body_util::{BodyExt as _, Full};
-use kapu::client::proxy::{LeaseId, Proxy};
+use kapu::client::proxy::{LeaseId, Proxy, ProxyPermits};
 use kapu::limits;
 use kapu::lock::Outcome;
 use kapu::types::{Identity, Info, NodeId, PartitionId};
@@ -320,8 +320,10 @@ fn proxy_with_places(cluster: &Cluster, own: &kapu::Client, count: usize) -> (Pr
         own.clone(),
         partitions,
         Identity::default(),
-        Arc::clone(&places),
-        Semaphore::new(kapu::limits::CONNECTION_LEASE_REQUESTS_MAX).into(),
+        ProxyPermits {
+            places: Arc::clone(&places),
+            ..ProxyPermits::default()
+        },
         CancellationToken::new(),
     );
     (proxy, places)

@@ -43,6 +43,8 @@ def test_holds_belong_to_identities_and_all_nodes_record_them(secure, name, thre
     ann, bob = secure.with_certificate("ann", f'use = ["{name}"]'), secure.with_token("bob", f'use = ["{name}"]')
     first = ann.post(node, "/v1/lock", **hold, ttl_ms=LONG_MS).json()["fencing_token"]
     assert bob.post(node, "/v1/unlock", **hold).status_code == 409
+    assert "the same owner" not in bob.post(node, "/v1/lock", **hold, ttl_ms=LONG_MS).json()["detail"]
+    assert "the same owner" in ann.post(node, "/v1/lock", **hold, ttl_ms=LONG_MS, acquisition=1).json()["detail"]
     assert node.holder(name)["identity"] == "ann" and "same of ann" in bob.run(node, "list", name)
     with pipeline(node, bob) as ask:
         assert "INVALID_OWNER" in str(ask(unlock={"resource": name, "owner": b"same"}, identity="ann"))

@@ -7,11 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use kapu::client::proxy::{LeaseId, Proxy};
+use kapu::client::proxy::{LeaseId, Proxy, ProxyPermits};
 use kapu::clock::millis;
 use kapu::types::{FencingToken, Identity, Info, Resource};
 use rand::RngExt;
-use tokio::sync::Semaphore;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -38,20 +37,19 @@ struct Lease<'a> {
 /// Uses one lease after the other, until the workload stops.
 pub async fn run(common: Arc<Common>, number: u64, mut stopped: watch::Receiver<bool>) {
     let mut actor = Actor::numbered(common, FIRST + number, stopped.clone());
-    let places = Arc::new(Semaphore::new(kapu::limits::PLACES_KEPT_MAX));
+    let permits = ProxyPermits::default();
     let proxy = Proxy::new(
         actor.client.clone(),
         actor.common.setting.partitions,
         Identity::default(),
-        Arc::clone(&places),
-        Semaphore::new(kapu::limits::CONNECTION_LEASE_REQUESTS_MAX).into(),
+        permits.clone(),
         CancellationToken::new(),
     );
     loop {
         // At a crowded node, a revocation has no task of its own. Only then can `use_lease` pause it.
         // Such a node also reads from a partition before each lock request.
         let crowd = u32::try_from(kapu::limits::PLACES_FOR_REVOCATIONS_MAX).expect("the limit is small");
-        let _taken = actor.sometimes(70).then(|| places.try_acquire_many(crowd));
+        let _taken = actor.sometimes(70).then(|| permits.places.try_acquire_many(crowd));
         tokio::select! {
             biased;
             _ = stopped.wait_for(|stopped| *stopped) => return,

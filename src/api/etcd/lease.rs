@@ -2,12 +2,12 @@
 
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
+use super::keep_alives::answer_keep_alives;
 use super::key::Key;
 use super::pb::etcdserverpb as pb;
 use super::{Etcd, EtcdApi, Reply, lease_not_found, status_of};
 use crate::api::entrance::Replies;
 use crate::api::large_replies::LargeReply;
-use crate::api::streams::answer_keep_alives;
 use crate::client::proxy::LeaseId;
 use crate::limits::{self, ETCD_LIST_ITEMS_MAX};
 
@@ -111,8 +111,8 @@ impl pb::lease_server::Lease for EtcdApi {
         let etcd = Etcd::of(&requests);
         let entrance = etcd.entrance.clone();
         let renew = move |request: pb::LeaseKeepAliveRequest| etcd.clone().renew(request.id);
-        let (connection, slots) = (entrance.connection.clone(), entrance.slow_slots());
-        let renewals = answer_keep_alives(entrance.stream_task(), connection, slots, requests.into_inner(), renew);
+        let (connection, slow) = (entrance.connection.clone(), entrance.slow_keep_alives());
+        let renewals = answer_keep_alives(entrance.stream_task(), connection, slow, requests.into_inner(), renew);
         Ok(Response::new(entrance.replies(renewals)))
     }
 

@@ -6,6 +6,7 @@
 mod cluster;
 mod election;
 mod framing;
+mod keep_alives;
 mod key;
 mod lease;
 mod lock;
@@ -22,6 +23,7 @@ use crate::client::ClientError;
 use crate::client::proxy::Proxy;
 use crate::limits;
 use crate::types::FencingToken;
+pub use keep_alives::SlowKeepAlives;
 use pb::etcdserverpb::ResponseHeader;
 use pb::etcdserverpb::cluster_server::ClusterServer;
 use pb::etcdserverpb::lease_server::LeaseServer;

@@ -16,6 +16,7 @@ use super::{Json, Node, answer, respond};
 use crate::client::ClientError;
 use crate::clock::millis;
 use crate::lock::{Acquire, Holder, Outcome};
+use crate::types::Identity;
 use crate::wire::pb;
 
 #[derive(Deserialize, ToSchema)]
@@ -109,22 +110,22 @@ pub async fn lock(Extension(entrance): Node, Json(body): Json<Lock>) -> Result<R
             slot,
         }),
         Outcome::LockDoesNotExist => Err(Problem::new(Kind::NotHeld, ClientError::NoSession(wanted.owner))),
-        Outcome::Busy(holder) => Err(busy(holder, &wanted)),
+        Outcome::Busy(holder) => Err(busy(holder, &wanted, &entrance.identity())),
         other => Err(other.into()),
     }))
 }
 
 /// Adds the reason if the caller may have expected to get the lock although `holder` has it.
-fn busy(holder: Holder, wanted: &Acquire) -> Problem {
-    let reason = match holder.is_lost {
-        // `wanted` has no identity yet.
-        false if holder.owner.as_bytes() == wanted.owner.as_bytes() => {
-            ". This call has the same owner. To prolong that hold, send its `acquisition` and `permits`; to hold it with fewer permits, unlock first"
-        }
-        false if wanted.permits.0 > 1 => {
-            ". The permits of this call or of a holder allow no further holder, others wait in line, or this owner has a hold with more permits; see GET /v1/locks"
-        }
-        _ => "",
+fn busy(holder: Holder, wanted: &Acquire, caller: &Identity) -> Problem {
+    let is_own = holder.owner.as_bytes() == wanted.owner.as_bytes() && holder.owner.identity() == caller.as_str();
+    let reason = if holder.is_lost {
+        ""
+    } else if is_own {
+        ". This call has the same owner. To prolong that hold, send its `acquisition` and `permits`; to hold it with fewer permits, unlock first"
+    } else if wanted.permits.0 > 1 {
+        ". Possible reasons: the lowest `permits` allow no further holder; other calls wait in line; or this owner holds the lock with more permits. See GET /v1/locks"
+    } else {
+        ""
     };
     let mut problem = Problem::from(Outcome::Busy(holder));
     problem.detail += reason;

@@ -197,7 +197,7 @@ impl Proxy {
         let mut refusal = None;
         if let Some(Links { unready, .. }) = links.take_if(|links| !links.unready.is_empty()) {
             let renew = |other| self.renew_unready(id, home, other, ttl_ms);
-            match try_send_each(&self.lease_permits, unready, renew).await {
+            match try_send_each(&self.permits.lease_requests, unready, renew).await {
                 Ok(renewed) if renewed.contains(&false) => return self.close_all(id, home).await.map(|()| None),
                 Ok(_) => {}
                 // The limit may last longer than the lease, whose locks must not end while its client tries again.
@@ -210,7 +210,10 @@ impl Proxy {
         let Some(Links { ready, .. }) = links else {
             return Ok(None);
         };
-        let renewed = try_send_each(&self.lease_permits, ready, |other| self.renew(id, other, ttl_ms)).await?;
+        let renewed = try_send_each(&self.permits.lease_requests, ready, |other| {
+            self.renew(id, other, ttl_ms)
+        })
+        .await?;
         if renewed.contains(&false) {
             return self.close_all(id, home).await.map(|()| None);
         }

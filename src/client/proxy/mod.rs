@@ -14,6 +14,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::Client;
+use crate::limits;
 use crate::types::Identity;
 pub use leases::{LeaseId, LeaseStatus};
 pub use observe::{Holders, Observed};
@@ -28,31 +29,46 @@ pub struct Proxy {
     partitions: u32,
     /// The leases of each identity are its private sessions.
     identity: Identity,
-    /// See [`crate::limits::PLACES_KEPT_MAX`]. A stopping node waits for all permits.
-    places: Arc<Semaphore>,
-    /// See [`crate::limits::CONNECTION_LEASE_REQUESTS_MAX`].
-    lease_permits: Arc<Semaphore>,
+    permits: ProxyPermits,
     stop: CancellationToken,
 }
 
+/// The limits that a proxy shares with others. The default shares none.
+#[derive(Clone, Debug)]
+pub struct ProxyPermits {
+    /// For a node: [`limits::PLACES_KEPT_MAX`]. A stopping node waits for all of them.
+    pub places: Arc<Semaphore>,
+    /// For a node: [`limits::REVOCATION_REQUESTS_MAX`].
+    pub revocation_requests: Arc<Semaphore>,
+    /// For a connection: [`limits::CONNECTION_LEASE_REQUESTS_MAX`].
+    pub lease_requests: Arc<Semaphore>,
+}
+
+impl Default for ProxyPermits {
+    fn default() -> Self {
+        Self {
+            places: Semaphore::new(limits::PLACES_KEPT_MAX).into(),
+            revocation_requests: Semaphore::new(limits::REVOCATION_REQUESTS_MAX).into(),
+            lease_requests: Semaphore::new(limits::CONNECTION_LEASE_REQUESTS_MAX).into(),
+        }
+    }
+}
+
 impl Proxy {
-    /// A proxy for `identity`, in a cluster with this number of partitions. All proxies of a node share `places`, and
-    /// those of a connection share `lease_permits`. The node cancels `stop` when it stops.
+    /// A proxy for `identity`, in a cluster with this number of partitions. The node cancels `stop` when it stops.
     #[must_use]
     pub const fn new(
         client: Client,
         partitions: u32,
         identity: Identity,
-        places: Arc<Semaphore>,
-        lease_permits: Arc<Semaphore>,
+        permits: ProxyPermits,
         stop: CancellationToken,
     ) -> Self {
         Self {
             client,
             partitions,
             identity,
-            places,
-            lease_permits,
+            permits,
             stop,
         }
     }

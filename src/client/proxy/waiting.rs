@@ -145,7 +145,7 @@ impl Proxy {
     }
 
     fn places_taken(&self) -> usize {
-        limits::PLACES_KEPT_MAX.saturating_sub(self.places.available_permits())
+        limits::PLACES_KEPT_MAX.saturating_sub(self.permits.places.available_permits())
     }
 
     /// Counts a place that ends by itself after `lease`.
@@ -167,7 +167,7 @@ impl Proxy {
             let (what, limit) = ("the number of clients that wait at this node", limits::PLACES_KEPT_MAX);
             ClientError::NotNow(Overloaded { what, limit }.to_string())
         };
-        Arc::clone(&self.places).try_acquire_owned().map_err(full)
+        Arc::clone(&self.permits.places).try_acquire_owned().map_err(full)
     }
 
     /// Repeats the request until it has the lock, or its session has ended. Fails if there is no leader for the timeout

@@ -1,6 +1,8 @@
 //! Ends a lease in all its partitions. [`super`] explains the order of the steps.
 
 use super::records::Home;
+use std::sync::Arc;
+
 use super::{LeaseId, Links, Session, try_send_each};
 use crate::client::ClientError;
 use crate::client::proxy::Proxy;
@@ -18,12 +20,15 @@ impl Proxy {
         let Some(lease) = self.lease(id).await? else {
             return Ok(false);
         };
-        let proxy = self.clone();
-        let steps = async move { proxy.close_all(id, lease.home).await };
-        match self.revocation_permit() {
-            Some(permit) => self.run_to_end("revoke a lease", permit, steps).await?,
+        if let Some(permit) = self.revocation_permit() {
+            let mut proxy = self.clone();
+            // The task can outlive the connection, and the next connection has new permits.
+            proxy.permits.lease_requests = Arc::clone(&self.permits.revocation_requests);
+            let steps = async move { proxy.close_all(id, lease.home).await };
+            self.run_to_end("revoke a lease", permit, steps).await?;
+        } else {
             // A revocation frees locks and places, so no limit may refuse it.
-            None => steps.await?,
+            self.close_all(id, lease.home).await?;
         }
         Ok(true)
     }
@@ -42,7 +47,10 @@ impl Proxy {
         let Links { ready, unready } = self.links(id, home).await?.unwrap_or_default();
         let mut others = unready;
         others.extend(ready.iter().map(|session| session.partition));
-        try_send_each(&self.lease_permits, others, |other| self.close_other(id, home, other)).await?;
+        try_send_each(&self.permits.lease_requests, others, |other| {
+            self.close_other(id, home, other)
+        })
+        .await?;
         self.close(id, home.partition, HoldId::Token(home.token)).await
     }
 
