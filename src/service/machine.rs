@@ -31,6 +31,7 @@ pub struct LockMachine {
     /// Tokens below this one are not granted. It is a setting of one node, so it takes effect through a command in the
     /// log.
     first_token: FencingToken,
+    has_warned_of_low_token: bool,
     limits: Limits,
     /// The table comes from saved rows, and the audit log does not say that yet.
     is_restored: bool,
@@ -73,7 +74,24 @@ impl LockMachine {
             metrics,
             table,
             first_token,
+            has_warned_of_low_token: false,
             limits,
+        }
+    }
+
+    /// Whether the next grant would get a token below `first_token`.
+    fn is_below_first_token(&self) -> bool {
+        self.table.last_token().0 + 1 < self.first_token.0
+    }
+
+    /// A leader with the setting raises the tokens before its first command. So the leader of this entry lacked it.
+    fn warn_once_of_low_token(&mut self) {
+        if self.is_below_first_token() && !std::mem::replace(&mut self.has_warned_of_low_token, true) {
+            tracing::warn!(
+                "the fencing tokens of partition {} are below this node's --first-token {}, because its leader did not have that value. Start each node with it",
+                self.partition,
+                self.first_token
+            );
         }
     }
 
@@ -181,6 +199,9 @@ impl StateMachine for LockMachine {
     }
 
     fn applied(&mut self, by: AppliedAs) {
+        if by == AppliedAs::Follower {
+            self.warn_once_of_low_token();
+        }
         for (trace, ticket) in self.traced.drain(..).filter(|_| by != AppliedAs::Replay) {
             let mut span = Span::start(trace, Side::Replica, "apply");
             span.set(
@@ -283,8 +304,8 @@ impl StateMachine for LockMachine {
             ends_pause: false,
             ends_sessions: false,
         };
-        let is_needed = self.table.last_token().0 + 1 < self.first_token.0;
-        is_needed.then(|| lock::encode_succession(&succession))
+        self.is_below_first_token()
+            .then(|| lock::encode_succession(&succession))
     }
 
     fn succession(&self, recovery: &Recovery) -> Option<Bytes> {
