@@ -650,3 +650,9 @@ def test_numbers_have_the_range_of_the_description(follower, name):
 def test_the_length_of_a_text_is_in_bytes(follower, name):
     assert "258 bytes" in lock(follower, name, "\u00e4" * 129).json()["detail"]
     success(lock(follower, name, "\u00e4" * 128))
+
+
+def test_the_error_for_null_says_what_to_do(follower, name):
+    for field in "permits", "wait_ms":
+        assert "leave it out" in lock(follower, name, "a", **{field: None}).json()["detail"]
+    assert "leave it out" not in lock(follower, name, "a", permits="two").json()["detail"]

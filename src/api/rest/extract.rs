@@ -87,7 +87,10 @@ pub fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
 
 /// The source of the error names the field.
 fn invalid(what: &str, error: &dyn Error) -> Problem {
-    let reason = error.source().unwrap_or(error);
+    let mut reason = error.source().unwrap_or(error).to_string();
+    if reason.contains("invalid type: null") || reason.contains("found null") {
+        reason += ". If the field is optional, leave it out";
+    }
     Problem::new(Kind::InvalidInput, format!("{what} is invalid: {reason}"))
 }
 
