@@ -74,7 +74,7 @@ pub const WATCHED_PARTITIONS_MAX: usize = PIPELINE_WAITERS_MAX;
 pub const WATCH_WEIGHT_MIN: u32 = 16;
 /// The maximum number of requests in progress in one stream of Kahuna or etcd. At the limit, the stream is not read.
 pub const STREAM_REQUESTS_MAX: usize = 256;
-/// The minimum age of a slow keep-alive of etcd, and the interval of its checks. `api/etcd/keep_alives.rs` has the rule.
+/// The minimum age of a slow keep-alive of etcd, and the interval of its checks. See `api/etcd/keep_alives.rs`.
 pub const KEEP_ALIVE_SLOW_AFTER: Duration = Duration::from_millis(100);
 /// A keep-alive becomes slow only if more than this number count towards the limit of its stream.
 pub const STREAM_CROWDED_ABOVE: usize = STREAM_REQUESTS_MAX / 2;

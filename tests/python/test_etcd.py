@@ -161,3 +161,10 @@ def test_a_lock_without_a_lease_needs_only_its_own_partition(outage):
         key = lock_pb2_grpc.LockStub(channel).Lock(lock_pb2.LockRequest(name=name.encode()), timeout=TIMEOUT).key
         lease, _token = key.decode().removeprefix(f"{name}/").split("-")
         assert int(lease, 16) % 3 == healthy
+
+
+def test_the_error_of_a_keep_alive_names_its_lease(outage):
+    channel, _, lost = outage
+    requests = iter([lease_pb2.LeaseKeepAliveRequest(ID=300 + lost)])
+    error = lease_pb2_grpc.LeaseStub(channel).LeaseKeepAlive(requests, timeout=TIMEOUT).exception()
+    assert error.code() == grpc.StatusCode.UNAVAILABLE and error.details().startswith(f"lease {300 + lost:x}: ")

@@ -31,7 +31,10 @@ impl Etcd {
     /// A ttl of zero says that the lease has ended.
     async fn renew(self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
         let ttl_ms = self.proxy.keep_alive(LeaseId(id.cast_unsigned())).await;
-        let (header, ttl) = (self.header(None), ttl_ms.map_err(status_of)?.map_or(0, seconds));
+        // The error ends a stream that may have many leases.
+        let with_id = |status: Status| Status::new(status.code(), format!("lease {id:x}: {}", status.message()));
+        let ttl_ms = ttl_ms.map_err(status_of).map_err(with_id)?;
+        let (header, ttl) = (self.header(None), ttl_ms.map_or(0, seconds));
         Ok(pb::LeaseKeepAliveResponse { header, id, ttl })
     }
 
