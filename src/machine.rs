@@ -245,6 +245,9 @@ pub trait StateMachine: Send {
     fn apply(&mut self, now: LogTime, ticket: Ticket, command: &[u8], out: &mut Outbox);
     /// Called after the last command of an entry, for metrics and traces. It must not change the replicated state.
     fn applied(&mut self, _by: AppliedAs) {}
+    /// Called after [`Self::applied`] at a follower, if the entry is from the current term, for warnings about the
+    /// leader. It must not change the replicated state.
+    fn followed(&mut self) {}
     /// The approximate memory of the state, in bytes.
     fn bytes(&self) -> usize {
         0

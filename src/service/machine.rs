@@ -84,17 +84,6 @@ impl LockMachine {
         self.table.last_token().0 + 1 < self.first_token.0
     }
 
-    /// A leader with the setting raises the tokens before its first command. So the leader of this entry lacked it.
-    fn warn_once_of_low_token(&mut self) {
-        if self.is_below_first_token() && !std::mem::replace(&mut self.has_warned_of_low_token, true) {
-            tracing::warn!(
-                "the fencing tokens of partition {} are below this node's --first-token {}, because its leader did not have that value. Start each node with it",
-                self.partition,
-                self.first_token
-            );
-        }
-    }
-
     /// Whether `command` is a request that waits, and the line of its lock will be full after the commands in
     /// `earlier`.
     fn joins_full_line(&self, command: &[u8], earlier: &VecDeque<Bytes>) -> bool {
@@ -198,10 +187,18 @@ impl StateMachine for LockMachine {
         }
     }
 
-    fn applied(&mut self, by: AppliedAs) {
-        if by == AppliedAs::Follower {
-            self.warn_once_of_low_token();
+    /// A leader with the setting raises the tokens before its first command. So the leader of this entry lacked it.
+    fn followed(&mut self) {
+        if self.is_below_first_token() && !std::mem::replace(&mut self.has_warned_of_low_token, true) {
+            tracing::warn!(
+                "the fencing tokens of partition {} are below this node's --first-token {}, because its leader did not have that value. Start each node with it",
+                self.partition,
+                self.first_token
+            );
         }
+    }
+
+    fn applied(&mut self, by: AppliedAs) {
         for (trace, ticket) in self.traced.drain(..).filter(|_| by != AppliedAs::Replay) {
             let mut span = Span::start(trace, Side::Replica, "apply");
             span.set(

@@ -145,13 +145,18 @@ def test_a_node_can_be_removed_as_soon_as_another_one_is_ready_again(tmp_path):
 def test_a_follower_warns_if_its_leader_lacks_the_first_token(tmp_path, leader_has_it):
     """Symptom: one node lacked the flag, and its partitions granted low tokens without a warning."""
     flag, warning = ["--first-token", 1000], "below this node's --first-token 1000"
-    own = ["--priority", 9, "--peer-listen", free_address(), *(flag if leader_has_it else [])]
-    with Cluster(tmp_path, own, partitions=1) as cluster:
-        leader, follower = cluster.nodes[0], cluster.add_node(*flag)
+    with Cluster(tmp_path, ["--priority", 9, "--peer-listen", free_address()], partitions=1) as cluster:
+        leader = cluster.nodes[0]
 
         def token(name):
             return leader.post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS).json()["fencing_token"]
 
+        # The follower also gets this entry. It says nothing about the current leader.
+        assert token("old") == 1
+        leader.kill()
+        leader.flags += flag if leader_has_it else []
+        cluster.heal()
+        follower = cluster.add_node(*flag)
         assert (token("a") >= 1000) == leader_has_it
         # Before it leads, the follower applies all earlier entries.
         transfer = ["partition", "transfer", 0, "--to", 2, "--endpoints", leader.address]

@@ -70,6 +70,9 @@ impl Core {
             return Err(format!("partition {}: {reason}", self.partition));
         }
         self.machine.applied(role);
+        if role == AppliedAs::Follower && entry.term == self.raft.term() {
+            self.machine.followed();
+        }
         if batch.keeps_events {
             self.watches.add(self.applied, batch.hlc, out.take_events());
         } else {
