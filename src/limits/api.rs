@@ -62,8 +62,9 @@ pub const PLACES_UNCHECKED_MAX: usize = PLACES_KEPT_MAX / 16;
 /// A revocation of a lease takes a place, so that it can continue after its call was cancelled. If the node keeps this
 /// many places of any kind, a revocation runs inside its call. So those that wait for a leader cannot take all places.
 pub const PLACES_FOR_REVOCATIONS_MAX: usize = PLACES_KEPT_MAX / 4;
-/// The maximum number of requests of all revocations that have a place, without one request of each. At the limit, a
-/// revocation sends one request at a time. The limit of a connection does not work for them, because they outlive it.
+/// The maximum number of requests of all revocations that have a place, without one request of each. The limit of a
+/// connection does not work for them, because they outlive it. At the limit, those that have begun send one request at
+/// a time, and new ones run inside their calls.
 pub const REVOCATION_REQUESTS_MAX: usize = 8 * 1024;
 /// The maximum number of waiting requests of all REST watches at one node. A watch has one in each partition that it
 /// watches. Above it, a new watch is refused. The pipeline to a leader takes as many; if other watches also use it,

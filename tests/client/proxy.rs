@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::future::join_all;
 use kapu::client::ClientError;
 use kapu::client::proxy::{LeaseId, Proxy, ProxyPermits};
 use kapu::clock::Clock as _;
@@ -147,9 +148,9 @@ fn a_slow_grant_needs_one_attempt() {
 }
 
 async fn lease_with_many_locks(proxy: &Proxy) -> LeaseId {
-    let lease = proxy.grant(600_000, |_| true).await.unwrap();
+    let lease = proxy.grant(600_000, |home| home.0 == 0).await.unwrap();
     for number in 0..100 {
-        let resource = Resource::new(&number.to_string()).unwrap();
+        let resource = Resource::new(&format!("{lease}/{number}")).unwrap();
         proxy.lock(lease, resource, Info::default()).await.unwrap().unwrap();
     }
     lease
@@ -210,32 +211,38 @@ fn a_revocation_at_a_crowded_node_works_but_ends_with_its_call() {
 
 /// The limit of a connection is not enough: a client can cancel its revocations, connect again, and start more.
 #[test]
-fn the_requests_of_a_revocation_count_towards_a_limit_of_the_node() {
+fn cancelled_revocations_share_a_limit_of_the_node_and_do_not_slow_down_a_new_one() {
     let mut executor = Executor::new();
-    let (world, cluster) = (executor.world.clone(), Cluster::new(&executor.world, 32, 1));
+    let (world, cluster) = (executor.world.clone(), Cluster::new(&executor.world, 8, 1));
     let permits = ProxyPermits {
-        revocation_requests: Semaphore::new(5).into(),
+        revocation_requests: Semaphore::new(8).into(),
         ..ProxyPermits::default()
     };
     let (client, stop) = (client(&world, &cluster, 1), CancellationToken::new());
-    let proxy = Proxy::new(client, 32, Identity::default(), permits, stop);
+    let proxy = Proxy::new(client, 8, Identity::default(), permits, stop);
     executor.block_on(async move {
-        let lease = lease_with_many_locks(&proxy).await;
-        for (partition, leader) in (0..).zip(&mut cluster.lock().leaders) {
-            leader.take_if(|_| partition != lease.0 % 32);
+        let mut leases = Vec::new();
+        for _ in 0..3 {
+            leases.push(lease_with_many_locks(&proxy).await);
         }
-        cluster.lock().attempts.clear();
-        tokio::select! {
-            biased;
-            revoked = proxy.revoke(lease) => panic!("{revoked:?}"),
-            () = world.sleep(ms(1_000)) => {}
-        }
-        let session = |(_, request): &(String, Request)| match request {
-            Request::Command(Command::Unlock { resource, .. }) => Some(resource.clone()),
-            _ => None,
+        cluster.lock().leaders[1..].fill(None);
+        // Cancels the calls after a second. Returns the number of sessions that all revocations have tried to close.
+        let revoke = async |leases: &[LeaseId]| {
+            tokio::select! {
+                biased;
+                revoked = join_all(leases.iter().map(|lease| proxy.revoke(*lease))) => panic!("{revoked:?}"),
+                () = world.sleep(ms(1_000)) => {}
+            }
+            let session = |(_, request): &(String, Request)| match request {
+                Request::Command(Command::Unlock { resource, .. }) => Some(resource.clone()),
+                _ => None,
+            };
+            BTreeSet::from_iter(cluster.lock().attempts.iter().filter_map(session)).len()
         };
-        let closing = BTreeSet::from_iter(cluster.lock().attempts.iter().filter_map(session));
-        assert_eq!(closing.len(), 1 + 5);
+        assert_eq!(revoke(&leases[..2]).await, 2 + 8);
+        assert_eq!(revoke(&leases[2..]).await, 2 + 8 + 7);
+        // Symptom: a partly revoked lease seemed to be alive.
+        assert_eq!(proxy.time_to_live(leases[2]).await.unwrap().unwrap().expires_in_ms, 0);
     });
 }
 

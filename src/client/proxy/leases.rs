@@ -142,11 +142,15 @@ impl Proxy {
     }
 
     /// The lease with this id, if it exists. After a keep-alive that has failed, its sessions have different times
-    /// left. The shortest one counts.
+    /// left. The shortest one counts. A lease whose revocation has begun has no time left.
     pub async fn time_to_live(&self, id: LeaseId) -> Result<Option<LeaseStatus>, ClientError> {
         let Some(mut lease) = self.lease(id).await? else {
             return Ok(None);
         };
+        if lease.is_closing {
+            lease.expires_in_ms = 0;
+            return Ok(Some(lease));
+        }
         let Some(links) = self.links(id, lease.home).await? else {
             return Ok(None);
         };
