@@ -234,7 +234,7 @@ pub(super) fn in_transaction<T>(
     let transaction = database.begin_write()?;
     let changed = change(&database, &transaction)?;
     database.commit(transaction)?;
-    database.close();
+    database.close()?;
     Ok(changed)
 }
 

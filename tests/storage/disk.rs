@@ -41,8 +41,8 @@ struct World {
     syncs: Vec<u64>,
     dies_at: Option<u64>,
     dead: bool,
-    /// The next sync fails once; a retry would succeed.
-    sync_fails: bool,
+    /// The number of syncs that succeed before one fails. A retry would succeed.
+    syncs_before_failure: Option<usize>,
     /// The file whose sync failed, and how often its sync was retried.
     failed: Option<(String, u64)>,
 }
@@ -94,7 +94,12 @@ impl DiskState {
 
     /// Makes the next sync fail once.
     pub fn fail_next_sync(&self) {
-        self.world().sync_fails = true;
+        self.fail_sync_after(0);
+    }
+
+    /// Makes one sync fail, after `count` others.
+    pub fn fail_sync_after(&self, count: usize) {
+        self.world().syncs_before_failure = Some(count);
     }
 
     /// The file whose sync failed, and how often its sync was retried.
@@ -246,7 +251,9 @@ impl DiskFile for SimFile {
         if let Some((_, tried)) = world.failed.as_mut().filter(|(name, _)| *name == self.name) {
             *tried += 1;
         }
-        if std::mem::take(&mut world.sync_fails) {
+        let syncs_left = world.syncs_before_failure;
+        world.syncs_before_failure = syncs_left.and_then(|count| count.checked_sub(1));
+        if syncs_left == Some(0) {
             world.failed = Some((self.name.clone(), 0));
             return Err(io::Error::from_raw_os_error(5));
         }

@@ -9,7 +9,7 @@ use kapu::storage::{
     self, Completion, FailureHandler, InstallWrite, LogStore, Opened, StageWrite, StateMark, StateStore, StateWrite,
     StorageError,
 };
-use kapu::types::PartitionId;
+use kapu::types::{FencingToken, PartitionId};
 
 use crate::disk::DiskState;
 use crate::support::{at, entry, env_with_tasks, identity, log_reset, log_write, runtime, small_options};
@@ -104,6 +104,25 @@ fn a_failed_sync_of_the_state_is_fatal_too() {
             "{heard:?}"
         );
         assert_eq!(disk_state.failed(), Some(("state.redb".to_owned(), 0)));
+    });
+}
+
+/// Symptom: a sync failed while the start closed `log.redb`, and the node started all the same.
+#[test]
+fn each_failed_sync_of_a_change_before_the_start_is_an_error() {
+    runtime().block_on(async {
+        for count in 0.. {
+            let disk_state = DiskState::default();
+            let env = env_with_tasks(disk_state.boot(None));
+            let opened = storage::open_with(&env, &identity(1), listen().0, small_options());
+            opened.unwrap().close().await;
+            disk_state.fail_sync_after(count);
+            let result = storage::remember_first_token(&env, FencingToken(7));
+            assert_eq!(result.is_err(), disk_state.failed().is_some(), "after {count} syncs");
+            if result.is_ok() {
+                return assert!(count > 2, "the commit alone has two syncs");
+            }
+        }
     });
 }
 

@@ -95,11 +95,19 @@ impl NamedDatabase {
     }
 
     /// Closes the file cleanly, so that the next start need not repair it.
-    pub fn close(self) {
+    ///
+    /// # Errors
+    /// [`StorageError`] if a write or a sync fails. No commit is lost.
+    pub fn close(self) -> Result<(), StorageError> {
         let Self { latest, database, file } = self;
         drop(latest);
-        if let Err(error) = database.close() {
-            tracing::warn!(file, %error, "cannot close the file cleanly; the next start will repair it");
+        database.close().map_err(|error| from_redb(&file, error))
+    }
+
+    /// Like [`Self::close`], for a task that ends and has no caller that could fail.
+    pub fn close_or_warn(self) {
+        if let Err(error) = self.close() {
+            tracing::warn!(%error, "cannot close the file cleanly; the next start will repair it");
         }
     }
 

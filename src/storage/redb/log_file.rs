@@ -186,7 +186,7 @@ impl LogFile {
 
     /// Closes the file.
     pub fn close(self) {
-        self.database.close();
+        self.database.close_or_warn();
     }
 
     /// The indexes of all partitions.

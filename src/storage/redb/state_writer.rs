@@ -82,7 +82,7 @@ impl Writer {
             batch.into_iter().for_each(Job::complete);
         }
         if let Some(database) = Arc::into_inner(self.database) {
-            database.close();
+            database.close_or_warn();
         }
     }
 
