@@ -27,6 +27,8 @@ mod restored;
 mod sharing;
 #[path = "client/sweep.rs"]
 mod sweep;
+#[path = "client/watches.rs"]
+mod watches;
 #[path = "client/work.rs"]
 mod work;
 

@@ -100,7 +100,7 @@ pub async fn run(args: WatchArgs, client: &Client, output: Output) -> Result<Exi
                 }
                 continue;
             }
-            // Others may have taken its place between two requests.
+            // A new watch waits until its partitions have room.
             Err(error) if error.is_retryable() || watch.has_begun() && matches!(error, ClientError::Full(_)) => {
                 // All partitions report their errors.
                 let now = SystemClock.now();

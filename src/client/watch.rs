@@ -138,6 +138,9 @@ pub struct Watch {
     after: BTreeMap<PartitionId, Option<Bookmark>>,
     /// The partitions that have not continued yet.
     unanswered: BTreeSet<PartitionId>,
+    /// The partitions that have had room for this watcher. It loses its place there with each reply, and others may
+    /// take it. That is not an error: a partition without room still returns the events that it has.
+    admitted: BTreeSet<PartitionId>,
     /// One for each partition.
     requests: FuturesUnordered<BoxFuture<'static, (PartitionId, Result<Answer, ClientError>)>>,
     /// The events that the program has not taken yet, all from the partition that replied last.
@@ -262,6 +265,7 @@ impl Watch {
             after: after.collect(),
             target,
             unanswered: BTreeSet::new(),
+            admitted: BTreeSet::new(),
             requests: FuturesUnordered::new(),
             events: VecDeque::new(),
             last: PartitionId::default(),
@@ -286,7 +290,8 @@ impl Watch {
     ///
     /// # Errors
     /// [`ClientError`]. The watch can still be used, and continues where it was. But after [`ClientError::Compacted`],
-    /// some events are missing.
+    /// some events are missing. Only a new watch gets [`ClientError::Full`]. If a partition becomes full later, its
+    /// events come up to a second late.
     pub async fn next(&mut self) -> Result<Event, ClientError> {
         loop {
             if let Some(seen) = self.events.pop_front() {
@@ -356,6 +361,10 @@ impl Watch {
                     events.retain(|seen| seen.event.resource == *resource);
                 }
                 self.unanswered.remove(&partition);
+                // A request without a revision needs no room.
+                if before.is_some() {
+                    self.admitted.insert(partition);
+                }
                 (self.events, self.last) = (events.into(), partition);
                 self.after.insert(partition, Some(next));
                 self.delivered = before.unwrap_or(next).revision;
@@ -367,13 +376,13 @@ impl Watch {
             }
             outcome => Err(ClientError::unexpected(&outcome)),
         });
-        let pause = match result {
-            // This reply comes at once.
-            Err(ClientError::Full(_)) => FULL_PAUSE,
-            _ => Duration::ZERO,
-        };
-        self.ask(partition, pause);
-        result
+        // `Full` comes at once.
+        let is_full = matches!(result, Err(ClientError::Full(_)));
+        self.ask(partition, if is_full { FULL_PAUSE } else { Duration::ZERO });
+        match is_full && self.admitted.contains(&partition) {
+            true => Ok(()),
+            false => result,
+        }
     }
 
     /// Prepares the next request for a partition. It is sent when the program waits for an event, after `pause`.
