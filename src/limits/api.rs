@@ -60,18 +60,18 @@ pub const PLACES_KEPT_MAX: usize = PIPELINE_WAITERS_MAX;
 /// leader cannot take all places.
 pub const PLACES_UNCHECKED_MAX: usize = PLACES_KEPT_MAX / 16;
 /// A revocation of a lease takes a place, so that it can continue after its call was cancelled. If the node keeps this
-/// many places of any kind, a revocation runs inside its call. So those that wait for a leader cannot take all places.
+/// many places of any kind, a revocation ends with its call. So those that wait for a leader cannot take all places.
 pub const PLACES_FOR_REVOCATIONS_MAX: usize = PLACES_KEPT_MAX / 4;
-/// The maximum number of requests of all revocations that have a place, without one request of each. The limit of a
-/// connection does not work for them, because they outlive it. At the limit, those that have begun send one request at
-/// a time, and new ones run inside their calls.
+/// The maximum number of requests of all cancelled revocations, without one request of each. The limit of a connection
+/// does not work for them, because they outlive it. At the limit, they send one request at a time.
 pub const REVOCATION_REQUESTS_MAX: usize = 8 * 1024;
 /// The maximum number of waiting requests of all REST watches at one node. A watch has one in each partition that it
 /// watches. Above it, a new watch is refused. The pipeline to a leader takes as many; if other watches also use it,
 /// some are retried.
 pub const WATCHED_PARTITIONS_MAX: usize = PIPELINE_WAITERS_MAX;
-/// A REST watch counts as at least this many requests. Otherwise the watches at one node could take all
-/// [`WATCHERS_MAX_DEFAULT`](super::WATCHERS_MAX_DEFAULT) places of a partition.
+/// A REST watch counts as at least this many requests. Otherwise the open watches at one node could take all
+/// [`WATCHERS_MAX_DEFAULT`](super::WATCHERS_MAX_DEFAULT) places of a partition. Closed ones still can: each keeps its
+/// place at the leader for up to 6 s.
 pub const WATCH_WEIGHT_MIN: u32 = 16;
 /// The maximum number of requests in progress in one stream of Kahuna or etcd. At the limit, the stream is not read.
 pub const STREAM_REQUESTS_MAX: usize = 256;

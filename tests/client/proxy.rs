@@ -209,9 +209,10 @@ fn a_revocation_at_a_crowded_node_works_but_ends_with_its_call() {
     assert_eq!(percent_held_after_cancelled_revocation(limit, 100), 0);
 }
 
-/// The limit of a connection is not enough: a client can cancel its revocations, connect again, and start more.
-#[test]
-fn cancelled_revocations_share_a_limit_of_the_node_and_do_not_slow_down_a_new_one() {
+/// Cancels the revocations of three leases, each with sessions in seven partitions that have no leader. The node has
+/// eight permits for cancelled revocations. Returns how many sessions they try to close, before and after the
+/// cancellation.
+fn sessions_that_stuck_revocations_try() -> (usize, usize) {
     let mut executor = Executor::new();
     let (world, cluster) = (executor.world.clone(), Cluster::new(&executor.world, 8, 1));
     let permits = ProxyPermits {
@@ -226,24 +227,36 @@ fn cancelled_revocations_share_a_limit_of_the_node_and_do_not_slow_down_a_new_on
             leases.push(lease_with_many_locks(&proxy).await);
         }
         cluster.lock().leaders[1..].fill(None);
-        // Cancels the calls after a second. Returns the number of sessions that all revocations have tried to close.
-        let revoke = async |leases: &[LeaseId]| {
-            tokio::select! {
-                biased;
-                revoked = join_all(leases.iter().map(|lease| proxy.revoke(*lease))) => panic!("{revoked:?}"),
-                () = world.sleep(ms(1_000)) => {}
-            }
+        let tried_in_a_second = async || {
+            cluster.lock().attempts.clear();
+            world.sleep(ms(1_000)).await;
             let session = |(_, request): &(String, Request)| match request {
                 Request::Command(Command::Unlock { resource, .. }) => Some(resource.clone()),
                 _ => None,
             };
             BTreeSet::from_iter(cluster.lock().attempts.iter().filter_map(session)).len()
         };
-        assert_eq!(revoke(&leases[..2]).await, 2 + 8);
-        assert_eq!(revoke(&leases[2..]).await, 2 + 8 + 7);
+        let before = tokio::select! {
+            biased;
+            revoked = join_all(leases.iter().map(|lease| proxy.revoke(*lease))) => panic!("{revoked:?}"),
+            tried = tried_in_a_second() => tried,
+        };
         // Symptom: a partly revoked lease seemed to be alive.
         assert_eq!(proxy.time_to_live(leases[2]).await.unwrap().unwrap().expires_in_ms, 0);
-    });
+        (before, tried_in_a_second().await)
+    })
+}
+
+/// Symptom: in a burst, the last revocations sent one request at a time, and never reached their healthy partitions.
+#[test]
+fn the_limit_for_cancelled_revocations_does_not_slow_down_others() {
+    assert_eq!(sessions_that_stuck_revocations_try().0, 3 * 7);
+}
+
+/// The limit of a connection is not enough: a client can cancel its revocations, connect again, and start more.
+#[test]
+fn cancelled_revocations_share_a_limit_of_the_node() {
+    assert_eq!(sessions_that_stuck_revocations_try().1, 3 + 8);
 }
 
 const SESSION: &str = ".session/0/s";

@@ -46,9 +46,8 @@ pub async fn run(common: Arc<Common>, number: u64, mut stopped: watch::Receiver<
         CancellationToken::new(),
     );
     loop {
-        // At a crowded node, a revocation has no task of its own. Only then can `use_lease` pause it.
-        // Such a node also reads from a partition before each lock request.
-        let crowd = u32::try_from(kapu::limits::PLACES_FOR_REVOCATIONS_MAX).expect("the limit is small");
+        // A crowded node reads from a partition before each lock request.
+        let crowd = u32::try_from(kapu::limits::PLACES_UNCHECKED_MAX).expect("the limit is small");
         let _taken = actor.sometimes(70).then(|| permits.places.try_acquire_many(crowd));
         tokio::select! {
             biased;

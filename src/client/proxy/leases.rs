@@ -36,9 +36,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::Semaphore;
 
-use super::{Proxy, STOPPING};
+use super::Proxy;
 use crate::client::{ClientError, List};
 use crate::limits;
 use crate::lock::{Acquire, Command, HoldId, ListRange, Listed, Outcome, Request};
@@ -386,27 +386,6 @@ impl Proxy {
             }
         }
         Ok(found)
-    }
-
-    /// Runs `steps` in a task, which continues if the caller is dropped. It keeps the permit of a place until its end.
-    async fn run_to_end<T: Send + 'static>(
-        &self,
-        name: &'static str,
-        permit: OwnedSemaphorePermit,
-        steps: impl Future<Output = Result<T, ClientError>> + Send + 'static,
-    ) -> Result<T, ClientError> {
-        let (sender, receiver) = oneshot::channel();
-        let task = async move {
-            let result = steps.await;
-            drop(permit);
-            // The send fails if the caller has gone.
-            let _ = sender.send(result);
-        };
-        self.client.env().spawn.spawn(name, Box::pin(task));
-        let stopped = |_| ClientError::Unknown {
-            last: STOPPING.to_owned(),
-        };
-        receiver.await.map_err(stopped)?
     }
 
     async fn command(&self, command: Command) -> Result<Outcome, ClientError> {

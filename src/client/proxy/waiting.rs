@@ -137,13 +137,8 @@ impl Proxy {
         Ok(())
     }
 
-    /// `None` if the node is stopping, or if too many places or requests of revocations are taken.
+    /// `None` if the node is stopping, or if too many places are taken.
     pub(super) fn revocation_permit(&self) -> Option<OwnedSemaphorePermit> {
-        // With too few requests at a time, a partition without a leader would keep it from reaching the healthy ones.
-        let requests = limits::LEASE_REQUESTS_MAX.min(self.partitions as usize);
-        if self.permits.revocation_requests.available_permits() < requests {
-            return None;
-        }
         let permit = self.place_permit().ok()?;
         // The count includes `permit`.
         (self.places_taken() <= limits::PLACES_FOR_REVOCATIONS_MAX).then_some(permit)

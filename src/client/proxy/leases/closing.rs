@@ -1,36 +1,65 @@
 //! Ends a lease in all its partitions. [`super`] explains the order of the steps.
 
-use super::records::Home;
 use std::sync::Arc;
 
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::records::Home;
 use super::{LeaseId, Links, Session, try_send_each};
 use crate::client::ClientError;
 use crate::client::proxy::Proxy;
 use crate::lock::{Command, HoldId};
 use crate::types::PartitionId;
 
+/// A revocation in progress. If it is dropped with a place, a task repeats all its steps.
+struct Revocation<'a> {
+    proxy: &'a Proxy,
+    id: LeaseId,
+    home: Session,
+    place: Option<OwnedSemaphorePermit>,
+}
+
+impl Drop for Revocation<'_> {
+    fn drop(&mut self) {
+        let Some(place) = self.place.take() else { return };
+        let (mut proxy, id, home) = (self.proxy.clone(), self.id, self.home);
+        // The task can outlive the connection, and the next connection has new permits.
+        proxy.permits.lease_requests = Arc::clone(&proxy.permits.revocation_requests);
+        let task = async move {
+            if let Err(error) = proxy.close_all(id, home).await {
+                tracing::warn!(
+                    lease = %id,
+                    %error,
+                    "a client of etcd has cancelled its `LeaseRevoke`, and this node cannot finish it. Some locks may stay held until the lease ends, or is revoked again"
+                );
+            }
+            drop(place);
+        };
+        self.proxy.client.env().spawn.spawn("revoke a lease", Box::pin(task));
+    }
+}
+
 impl Proxy {
     /// Ends a lease with all its locks. Returns false if it does not exist.
     ///
-    /// Reads the lease, then closes its sessions in a task that continues if the call is cancelled. The read is not in
-    /// the task, because a delayed read could find a new lease with the same id.
+    /// Reads the lease, then closes its sessions. If the call is cancelled after the read, a task closes them. That
+    /// task does not repeat the read, because it could find a new lease with the same id.
     pub async fn revoke(&self, id: LeaseId) -> Result<bool, ClientError> {
         // After a recovery, the lease counts as missing, and its id stays in use. If this freed the id, the old links
         // would end the next lease with that id.
         let Some(lease) = self.lease(id).await? else {
             return Ok(false);
         };
-        if let Some(permit) = self.revocation_permit() {
-            let mut proxy = self.clone();
-            // The task can outlive the connection, and the next connection has new permits.
-            proxy.permits.lease_requests = Arc::clone(&self.permits.revocation_requests);
-            let steps = async move { proxy.close_all(id, lease.home).await };
-            self.run_to_end("revoke a lease", permit, steps).await?;
-        } else {
-            // A revocation frees locks and places, so no limit may refuse it.
-            self.close_all(id, lease.home).await?;
-        }
-        Ok(true)
+        let mut revocation = Revocation {
+            proxy: self,
+            id,
+            home: lease.home,
+            // A revocation frees locks and places, so it also runs without a place.
+            place: self.revocation_permit(),
+        };
+        let result = self.close_all(id, lease.home).await;
+        revocation.place = None;
+        result.map(|()| true)
     }
 
     /// Closes the home session last, so that a retry still finds the others.

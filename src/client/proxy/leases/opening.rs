@@ -1,9 +1,11 @@
 //! Opens the session of a lease in another partition than its home. [`super`] explains the order of the steps.
 
+use tokio::sync::oneshot;
+
 use super::records::{decode_link, encode_link};
 use super::{LeaseId, LeaseStatus, Session, granted, valid_ttl};
 use crate::client::ClientError;
-use crate::client::proxy::Proxy;
+use crate::client::proxy::{Proxy, STOPPING};
 use crate::limits;
 use crate::lock::{Acquire, Command, HoldId};
 use crate::types::{AcquisitionId, FencingToken, PartitionId, Resource};
@@ -27,9 +29,18 @@ impl Proxy {
         // The other steps must not end with their caller. They could leave a session that no revocation finds, or a
         // link whose session the next keep-alive must create. So they run in a task, which counts as a waiter. Both
         // partitions have just replied, so few of these tasks wait for a leader.
-        let proxy = self.clone();
-        let steps = async move { proxy.link_session(id, home, partition, link).await };
-        self.run_to_end("open a session", self.place_permit()?, steps).await
+        let (proxy, place, (sender, receiver)) = (self.clone(), self.place_permit()?, oneshot::channel());
+        let task = async move {
+            let result = proxy.link_session(id, home, partition, link).await;
+            drop(place);
+            // The send fails if the caller has gone.
+            let _ = sender.send(result);
+        };
+        self.client.env().spawn.spawn("open a session", Box::pin(task));
+        let stopped = |_| ClientError::Unknown {
+            last: STOPPING.to_owned(),
+        };
+        receiver.await.map_err(stopped)?
     }
 
     /// Concurrent calls send the same requests, so each of them can complete the work of another one.
