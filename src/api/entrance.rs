@@ -103,7 +103,7 @@ impl Entrance {
                 .expect("the default is a valid endpoint")
                 .with_timeout(self.timeout),
             port.partitions,
-            self.principal.identity(),
+            self.identity(),
             ProxyPermits {
                 places: Arc::clone(&port.places),
                 revocation_requests: Arc::clone(&port.revocation_requests),
@@ -221,7 +221,7 @@ impl Entrance {
             _ => self.principal.authorize_admin(),
         };
         if !self.is_peer() {
-            audit::requested(&request, &self.principal.identity(), permitted.is_ok());
+            audit::requested(&request, &self.identity(), permitted.is_ok());
         }
         permitted?;
         self.port.backend.administer(request).await
@@ -379,7 +379,7 @@ impl Caller for OwnNode {
                     entrance
                         .port
                         .backend
-                        .request(request.with_identity(&entrance.principal.identity()), timeout, None)
+                        .request(request.with_identity(&entrance.identity()), timeout, None)
                         .await?
                 }
                 request => entrance.request(request, timeout).await?.outcome,
