@@ -304,7 +304,7 @@ pub enum InvalidInput {
     PermitsAboveSetting(u32),
     /// The information about the owner is longer than this setting of the node allows.
     #[error(
-        "this cluster allows at most {0} bytes of information about an owner; give a shorter text (--info in place of the default with user and host), or raise --info-bytes-max on every node"
+        "this cluster allows at most {0} bytes of information about an owner; raise --info-bytes-max on every node, or send a shorter text. On the command line, --info replaces the default with user and host"
     )]
     InfoAboveSetting(usize),
     /// The time for which a lock stays closed after a loss is too long.
