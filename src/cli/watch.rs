@@ -57,7 +57,7 @@ struct Gap {
 ///
 /// # Errors
 /// [`Failure`] if the cluster does not keep the events after the position any more, or if stdout fails. If the cluster
-/// is not reachable, it tries again.
+/// is not reachable, or has too many watchers, it tries again.
 pub async fn run(args: WatchArgs, client: &Client, output: Output) -> Result<Exit, Failure> {
     let target = match args.exact {
         true => WatchTarget::Lock(Resource::new(&args.prefix).map_err(ClientError::from)?),
@@ -100,8 +100,7 @@ pub async fn run(args: WatchArgs, client: &Client, output: Output) -> Result<Exi
                 }
                 continue;
             }
-            // A new watch waits until its partitions have room.
-            Err(error) if error.is_retryable() || watch.has_begun() && matches!(error, ClientError::Full(_)) => {
+            Err(error) if error.is_retryable() || matches!(error, ClientError::Full(_)) => {
                 // All partitions report their errors.
                 let now = SystemClock.now();
                 if now >= silent_until {

@@ -138,9 +138,9 @@ pub struct Watch {
     after: BTreeMap<PartitionId, Option<Bookmark>>,
     /// The partitions that have not continued yet.
     unanswered: BTreeSet<PartitionId>,
-    /// The partitions that have had room for this watcher. It loses its place there with each reply, and others may
-    /// take it. That is not an error: a partition without room still returns the events that it has.
-    admitted: BTreeSet<PartitionId>,
+    /// Whether a partition has answered a request with a revision. From then on, `Full` is not reported: others can
+    /// take the room between two requests, and a full partition still returns the events that it has.
+    pub(super) is_established: bool,
     /// One for each partition.
     requests: FuturesUnordered<BoxFuture<'static, (PartitionId, Result<Answer, ClientError>)>>,
     /// The events that the program has not taken yet, all from the partition that replied last.
@@ -265,7 +265,7 @@ impl Watch {
             after: after.collect(),
             target,
             unanswered: BTreeSet::new(),
-            admitted: BTreeSet::new(),
+            is_established: false,
             requests: FuturesUnordered::new(),
             events: VecDeque::new(),
             last: PartitionId::default(),
@@ -290,8 +290,8 @@ impl Watch {
     ///
     /// # Errors
     /// [`ClientError`]. The watch can still be used, and continues where it was. But after [`ClientError::Compacted`],
-    /// some events are missing. Only a new watch gets [`ClientError::Full`]. If a partition becomes full later, its
-    /// events come up to a second late.
+    /// some events are missing. Only a watch that has just been created gets [`ClientError::Full`]. If a partition
+    /// becomes full later, its events come up to a second late.
     pub async fn next(&mut self) -> Result<Event, ClientError> {
         loop {
             if let Some(seen) = self.events.pop_front() {
@@ -303,6 +303,7 @@ impl Watch {
                 // If it has failed, the old requests remain, and their next reply causes another restart.
                 self.restart = None;
                 *self = started?;
+                self.is_established = true;
                 // With `has_begun`, callers tell a position that was of no use from a later gap.
                 if !had_begun {
                     self.unanswered = self.after.keys().copied().collect();
@@ -354,6 +355,7 @@ impl Watch {
             self.ask(partition, Duration::ZERO);
             return Ok(());
         }
+        self.is_established |= before.is_some() && answer.is_ok();
         let result = answer.and_then(|answer| match answer.outcome {
             Outcome::Watched { mut events, next } => {
                 // Nodes select only by prefix.
@@ -361,10 +363,6 @@ impl Watch {
                     events.retain(|seen| seen.event.resource == *resource);
                 }
                 self.unanswered.remove(&partition);
-                // A request without a revision needs no room.
-                if before.is_some() {
-                    self.admitted.insert(partition);
-                }
                 (self.events, self.last) = (events.into(), partition);
                 self.after.insert(partition, Some(next));
                 self.delivered = before.unwrap_or(next).revision;
@@ -379,7 +377,7 @@ impl Watch {
         // `Full` comes at once.
         let is_full = matches!(result, Err(ClientError::Full(_)));
         self.ask(partition, if is_full { FULL_PAUSE } else { Duration::ZERO });
-        match is_full && self.admitted.contains(&partition) {
+        match is_full && self.is_established {
             true => Ok(()),
             false => result,
         }

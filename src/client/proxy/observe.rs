@@ -36,6 +36,7 @@ pub struct Holders {
     resource: Resource,
     /// `None` at first, and after events were lost.
     watch: Option<Watch>,
+    has_lost_events: bool,
     last: Option<Observed>,
 }
 
@@ -47,6 +48,7 @@ impl Proxy {
             proxy: self.clone(),
             resource,
             watch: None,
+            has_lost_events: false,
             last: None,
         }
     }
@@ -77,7 +79,7 @@ impl Holders {
             None => self.start().await,
         };
         if seen == Err(ClientError::Compacted) {
-            self.watch = None;
+            (self.watch, self.has_lost_events) = (None, true);
             return Ok(None);
         }
         seen
@@ -90,6 +92,7 @@ impl Holders {
         loop {
             let (began, target) = (client.now(), WatchTarget::Lock(self.resource.clone()));
             let mut watch = client.watch_partitions(target, self.proxy.partitions).await?;
+            watch.is_established = self.has_lost_events;
             let mut holder = observed_holder(client, name).await?;
             if holder != before {
                 // If the change came after the start of the watch, its event needs only one more round trip.
