@@ -1,6 +1,9 @@
 //! Kahuna's gRPC service `Locker`.
 
+use std::time::Duration;
+
 use axum::Router;
+use futures_util::FutureExt as _;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
@@ -21,13 +24,6 @@ pub fn router() -> Router {
 
 struct LockerApi;
 
-/// One request of a batch, as a call of the same sender.
-fn single<T>(entrance: Entrance, message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request.extensions_mut().insert(entrance);
-    request
-}
-
 fn wrong_payload(kind: BatchType) -> Answer {
     let reply = Reply::from(Failure::invalid(
         "Type is missing or does not match the payload; set both",
@@ -40,96 +36,54 @@ fn wrong_payload(kind: BatchType) -> Answer {
     }
 }
 
-impl LockerApi {
-    /// Answers one request of a batch, and never fails.
-    async fn answer(
-        self,
-        entrance: Entrance,
-        request: pb::BatchClientLockRequest,
-    ) -> Result<pb::BatchClientLockResponse, Status> {
-        let answer = match (request.r#type(), request.payload) {
-            (BatchType::TryLock, Some(Asked::TryLock(asked))) => {
-                Answer::TryLock(self.try_lock(single(entrance, asked)).await?.into_inner())
-            }
-            (BatchType::ExtendLock, Some(Asked::ExtendLock(asked))) => {
-                Answer::ExtendLock(self.try_extend_lock(single(entrance, asked)).await?.into_inner())
-            }
-            (BatchType::Unlock, Some(Asked::Unlock(asked))) => {
-                Answer::Unlock(self.unlock(single(entrance, asked)).await?.into_inner())
-            }
-            (BatchType::GetLock, Some(Asked::GetLock(asked))) => {
-                Answer::GetLock(self.get_lock(single(entrance, asked)).await?.into_inner())
-            }
-            (kind, _) => wrong_payload(kind),
-        };
-        Ok(pb::BatchClientLockResponse {
-            r#type: request.r#type,
-            request_id: request.request_id,
-            payload: Some(answer),
-        })
+async fn reply_to(call: Call<'_>, entrance: &Entrance, timeout: Duration) -> Reply {
+    call.answer(entrance, timeout).await.unwrap_or_else(Reply::from)
+}
+
+async fn answer_unary<T, R: From<Reply>>(request: Request<T>) -> Response<R>
+where
+    for<'a> &'a T: Into<Call<'a>>,
+{
+    let (entrance, timeout) = (Entrance::of(&request), timeout_of(request.metadata()));
+    let asked = request.into_inner();
+    Response::new(reply_to((&asked).into(), &entrance, timeout).await.into())
+}
+
+async fn answer_in_batch(entrance: Entrance, request: pb::BatchClientLockRequest) -> pb::BatchClientLockResponse {
+    let reply = |call| reply_to(call, &entrance, entrance.timeout);
+    let answer = match (request.r#type(), &request.payload) {
+        (BatchType::TryLock, Some(Asked::TryLock(asked))) => Answer::TryLock(reply(asked.into()).await.into()),
+        (BatchType::ExtendLock, Some(Asked::ExtendLock(asked))) => Answer::ExtendLock(reply(asked.into()).await.into()),
+        (BatchType::Unlock, Some(Asked::Unlock(asked))) => Answer::Unlock(reply(asked.into()).await.into()),
+        (BatchType::GetLock, Some(Asked::GetLock(asked))) => Answer::GetLock(reply(asked.into()).await),
+        (kind, _) => wrong_payload(kind),
+    };
+    pb::BatchClientLockResponse {
+        r#type: request.r#type,
+        request_id: request.request_id,
+        payload: Some(answer),
     }
 }
 
 #[async_trait]
 impl Locker for LockerApi {
     async fn try_lock(&self, request: Request<pb::TryLockRequest>) -> Result<Response<pb::TryLockResponse>, Status> {
-        let entrance = Entrance::of(&request);
-        let (timeout, request) = (timeout_of(request.metadata()), request.into_inner());
-        let call = Call {
-            operation: Operation::TryLock,
-            resource: &request.resource,
-            owner: &request.owner,
-            expires_ms: request.expires_ms,
-            durability: request.durability,
-        };
-        let reply = call.answer(&entrance, timeout).await.unwrap_or_else(Reply::from);
-        Ok(Response::new(reply.into()))
+        Ok(answer_unary(request).await)
     }
 
     async fn try_extend_lock(
         &self,
         request: Request<pb::ExtendLockRequest>,
     ) -> Result<Response<pb::ExtendLockResponse>, Status> {
-        let entrance = Entrance::of(&request);
-        let (timeout, request) = (timeout_of(request.metadata()), request.into_inner());
-        let call = Call {
-            operation: Operation::Extend,
-            resource: &request.resource,
-            owner: request.owner(),
-            expires_ms: request.expires_ms,
-            durability: request.durability,
-        };
-        let reply = call.answer(&entrance, timeout).await.unwrap_or_else(Reply::from);
-        Ok(Response::new(reply.into()))
+        Ok(answer_unary(request).await)
     }
 
     async fn unlock(&self, request: Request<pb::UnlockRequest>) -> Result<Response<pb::UnlockResponse>, Status> {
-        let entrance = Entrance::of(&request);
-        let (timeout, request) = (timeout_of(request.metadata()), request.into_inner());
-        let call = Call {
-            operation: Operation::Unlock,
-            resource: &request.resource,
-            owner: request.owner(),
-            expires_ms: 0,
-            durability: request.durability,
-        };
-        let reply = call.answer(&entrance, timeout).await.unwrap_or_else(Reply::from);
-        Ok(Response::new(reply.into()))
+        Ok(answer_unary(request).await)
     }
 
     async fn get_lock(&self, request: Request<pb::GetLockRequest>) -> Result<Response<pb::GetLockResponse>, Status> {
-        let entrance = Entrance::of(&request);
-        let (timeout, request) = (timeout_of(request.metadata()), request.into_inner());
-        let call = Call {
-            operation: Operation::Get,
-            resource: &request.resource,
-            owner: &[],
-            expires_ms: 0,
-            durability: request.durability,
-        };
-        Ok(Response::new(
-            call.answer(&entrance, timeout).await.unwrap_or_else(Reply::from),
-        ))
+        Ok(answer_unary(request).await)
     }
 
     type BatchClientLockRequestsStream = Replies<pb::BatchClientLockResponse>;
@@ -138,12 +92,60 @@ impl Locker for LockerApi {
         &self,
         requests: Request<Streaming<pb::BatchClientLockRequest>>,
     ) -> Result<Response<Self::BatchClientLockRequestsStream>, Status> {
-        let (entrance, mut sender) = (Entrance::of(&requests), Entrance::of(&requests));
-        sender.leader_waiters = Some(Semaphore::new(limits::BATCH_LEADER_WAITERS_MAX).into());
-        let answer = move |request| Self.answer(sender.clone(), request);
+        let (entrance, mut batch_entrance) = (Entrance::of(&requests), Entrance::of(&requests));
+        batch_entrance.leader_waiters = Some(Semaphore::new(limits::BATCH_LEADER_WAITERS_MAX).into());
+        let answer = move |request| answer_in_batch(batch_entrance.clone(), request).map(Ok);
         let connection = entrance.connection.clone();
         let answers = answer_each(entrance.stream_task(), connection, requests.into_inner(), answer);
         Ok(Response::new(entrance.replies(answers)))
+    }
+}
+
+impl<'a> From<&'a pb::TryLockRequest> for Call<'a> {
+    fn from(request: &'a pb::TryLockRequest) -> Self {
+        Self {
+            operation: Operation::TryLock,
+            resource: &request.resource,
+            owner: &request.owner,
+            expires_ms: request.expires_ms,
+            durability: request.durability,
+        }
+    }
+}
+
+impl<'a> From<&'a pb::ExtendLockRequest> for Call<'a> {
+    fn from(request: &'a pb::ExtendLockRequest) -> Self {
+        Self {
+            operation: Operation::Extend,
+            resource: &request.resource,
+            owner: request.owner(),
+            expires_ms: request.expires_ms,
+            durability: request.durability,
+        }
+    }
+}
+
+impl<'a> From<&'a pb::UnlockRequest> for Call<'a> {
+    fn from(request: &'a pb::UnlockRequest) -> Self {
+        Self {
+            operation: Operation::Unlock,
+            resource: &request.resource,
+            owner: request.owner(),
+            expires_ms: 0,
+            durability: request.durability,
+        }
+    }
+}
+
+impl<'a> From<&'a pb::GetLockRequest> for Call<'a> {
+    fn from(request: &'a pb::GetLockRequest) -> Self {
+        Self {
+            operation: Operation::Get,
+            resource: &request.resource,
+            owner: &[],
+            expires_ms: 0,
+            durability: request.durability,
+        }
     }
 }
 

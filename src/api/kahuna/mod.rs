@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::entrance::{Answered, Entrance};
 use super::owner::owner_without_session;
-use crate::clock::{Clock, SystemClock, millis};
+use crate::clock::{Clock, millis};
 use crate::error::RequestError;
 use crate::limits::{RESOURCE_BYTES_MAX, TTL_MS_MAX, TTL_MS_MIN};
 use crate::lock::{Acquire, Command, HoldId, Outcome, Query, Request};
@@ -109,7 +109,7 @@ impl Call<'_> {
         Ok(Reply {
             // Clients may send their next call to this URL.
             served_from: leader.map(|address| entrance.url_of(&address)),
-            ..reply_of(self.operation, outcome)
+            ..reply_of(self.operation, outcome, entrance.clock())
         })
     }
 
@@ -178,7 +178,7 @@ fn reply(kind: ResponseType) -> Reply {
     }
 }
 
-fn reply_of(operation: Operation, outcome: Outcome) -> Reply {
+fn reply_of(operation: Operation, outcome: Outcome, clock: &dyn Clock) -> Reply {
     let with_token = |kind, token: u64| Reply {
         fencing_token: token.cast_signed(),
         ..reply(kind)
@@ -188,7 +188,7 @@ fn reply_of(operation: Operation, outcome: Outcome) -> Reply {
         Outcome::Extended { fencing_token, .. } => with_token(ResponseType::Extended, fencing_token.0),
         Outcome::Got { holder, .. } => Reply {
             owner: Some(holder.owner.as_bytes().to_vec().into()),
-            expires_physical: (millis(SystemClock.wall()) + holder.expires_in_ms).cast_signed(),
+            expires_physical: (millis(clock.wall()) + holder.expires_in_ms).cast_signed(),
             ..with_token(ResponseType::Got, holder.fencing_token.0)
         },
         // An extension of Kahuna has no token, so a retry would not help.

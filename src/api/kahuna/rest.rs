@@ -49,8 +49,8 @@ impl<'de> Visitor<'de> for Body {
     }
 }
 
-/// Unlike [`Json`], this ignores a query string, so that existing clients and gateways work unchanged. But a
-/// call with `durability` there would take the wrong lock.
+/// Unlike [`Json`], this ignores a query string, so that existing clients and gateways work unchanged. It refuses one
+/// with `durability`, because the call would take the wrong lock.
 impl<S: Sync> FromRequest<S> for Body {
     type Rejection = Problem;
 

@@ -66,6 +66,20 @@ pub struct LockEvent {
     at_ms: u64,
 }
 
+impl From<lock::Event> for LockEvent {
+    fn from(event: lock::Event) -> Self {
+        Self {
+            kind: event.kind.to_string(),
+            resource: event.resource.to_string(),
+            owner: event.owner.to_string(),
+            info: event.info.to_string(),
+            fencing_token: event.fencing_token.0,
+            expires_in_ms: event.expires_in_ms,
+            at_ms: event.at_ms,
+        }
+    }
+}
+
 /// Watch locks
 ///
 /// The first event has the name `started`: list the locks after it, if you need their present state. The data of each
@@ -93,9 +107,9 @@ pub async fn watch(
             client.watch_after(target, &position).await?
         }
     };
-    let started = event(&watch, serde_json::Map::new()).event("started");
+    let started = sse_with_id(&watch, serde_json::Map::new()).event("started");
     let further = stream::unfold(Some(watch), move |watch| {
-        next(watch, prefix.clone(), entrance.stopped())
+        next_sse(watch, prefix.clone(), entrance.stopped())
     });
     let events = stream::iter([started]).chain(further).map(move |event| {
         // The watch counts until this closure is dropped.
@@ -123,8 +137,8 @@ fn too_many(weight: u32) -> Problem {
     Problem::new(Kind::Full, detail)
 }
 
-/// The next event, and the watch if it continues.
-async fn next(
+/// The next server-sent event, and the watch if it continues.
+async fn next_sse(
     watch: Option<Watch>,
     prefix: String,
     stopped: impl Future<Output = ()>,
@@ -136,20 +150,12 @@ async fn next(
         result = next_visible(&mut watch, &prefix) => result,
     };
     Some(match result {
-        Ok(seen) => {
-            let data = LockEvent {
-                kind: seen.kind.to_string(),
-                resource: seen.resource.to_string(),
-                owner: seen.owner.to_string(),
-                info: seen.info.to_string(),
-                fencing_token: seen.fencing_token.0,
-                expires_in_ms: seen.expires_in_ms,
-                at_ms: seen.at_ms,
-            };
-            (event(&watch, data), Some(watch))
-        }
-        Err(error @ ClientError::Compacted) => (event(&watch, Problem::from(error)).event("compacted"), Some(watch)),
-        Err(error) => (event(&watch, Problem::from(error)).event("failed"), None),
+        Ok(seen) => (sse_with_id(&watch, LockEvent::from(seen)), Some(watch)),
+        Err(error @ ClientError::Compacted) => (
+            sse_with_id(&watch, Problem::from(error)).event("compacted"),
+            Some(watch),
+        ),
+        Err(error) => (sse_with_id(&watch, Problem::from(error)).event("failed"), None),
     })
 }
 
@@ -162,7 +168,7 @@ async fn next_visible(watch: &mut Watch, prefix: &str) -> Result<lock::Event, Cl
     }
 }
 
-fn event(watch: &Watch, data: impl Serialize) -> Event {
+fn sse_with_id(watch: &Watch, data: impl Serialize) -> Event {
     let event = Event::default().id(watch.position().to_string());
     event.json_data(data).expect("all events are JSON")
 }
