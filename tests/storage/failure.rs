@@ -120,7 +120,8 @@ fn each_failed_sync_of_a_change_before_the_start_is_an_error() {
             let result = storage::remember_first_token(&env, FencingToken(7));
             assert_eq!(result.is_err(), disk_state.failed().is_some(), "after {count} syncs");
             if result.is_ok() {
-                return assert!(count > 2, "the commit alone has two syncs");
+                assert!(count > 2, "the commit alone has two syncs");
+                break;
             }
         }
     });

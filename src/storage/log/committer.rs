@@ -149,7 +149,7 @@ impl Committer {
             tracing::warn!(%error, "cannot record the clean stop; no data is lost");
         }
         if let Some(file) = Arc::into_inner(self.file) {
-            file.close();
+            file.close_or_warn();
         }
     }
 

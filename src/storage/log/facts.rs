@@ -38,7 +38,7 @@ impl FactWriter {
             }
         }
         if let Some(file) = Arc::into_inner(self.file) {
-            file.close();
+            file.close_or_warn();
         }
     }
 

@@ -104,7 +104,7 @@ impl NamedDatabase {
         database.close().map_err(|error| from_redb(&file, error))
     }
 
-    /// Like [`Self::close`], for a task that ends and has no caller that could fail.
+    /// Like [`Self::close`], but only logs an error. For background tasks, which cannot return one.
     pub fn close_or_warn(self) {
         if let Err(error) = self.close() {
             tracing::warn!(%error, "cannot close the file cleanly; the next start will repair it");

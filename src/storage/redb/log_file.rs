@@ -184,8 +184,8 @@ impl LogFile {
         &self.database
     }
 
-    /// Closes the file.
-    pub fn close(self) {
+    /// As [`NamedDatabase::close_or_warn`].
+    pub fn close_or_warn(self) {
         self.database.close_or_warn();
     }
 
