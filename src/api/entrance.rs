@@ -106,7 +106,7 @@ impl Entrance {
             self.identity(),
             ProxyPermits {
                 places: Arc::clone(&port.places),
-                revocation_requests: Arc::clone(&port.revocation_requests),
+                cancelled_revocation_requests: Arc::clone(&port.cancelled_revocation_requests),
                 lease_requests: self.connection.lease_permits(),
             },
             port.stop.clone(),

@@ -76,8 +76,8 @@ pub struct Port {
     pub proxies: AtomicU64,
     /// The places in lines that the proxies keep.
     pub places: Arc<Semaphore>,
-    /// See [`limits::REVOCATION_REQUESTS_MAX`].
-    pub revocation_requests: Arc<Semaphore>,
+    /// See [`limits::CANCELLED_REVOCATION_REQUESTS_MAX`].
+    pub cancelled_revocation_requests: Arc<Semaphore>,
     /// One permit for each waiting request of the REST watches.
     pub watched: Arc<Semaphore>,
     pub slow_keep_alives: Arc<SlowKeepAlives>,
@@ -117,7 +117,7 @@ impl Port {
             stop,
             proxies: AtomicU64::default(),
             places: Arc::clone(places),
-            revocation_requests: Arc::new(Semaphore::new(limits::REVOCATION_REQUESTS_MAX)),
+            cancelled_revocation_requests: Arc::new(Semaphore::new(limits::CANCELLED_REVOCATION_REQUESTS_MAX)),
             watched: Arc::new(Semaphore::new(limits::WATCHED_PARTITIONS_MAX)),
             list_permits: Arc::new(Semaphore::new(limits::LIST_REQUESTS_MAX)),
             readiness: OnceLock::new(),

@@ -64,7 +64,7 @@ pub const PLACES_UNCHECKED_MAX: usize = PLACES_KEPT_MAX / 16;
 pub const PLACES_FOR_REVOCATIONS_MAX: usize = PLACES_KEPT_MAX / 4;
 /// The maximum number of requests of all cancelled revocations, without one request of each. The limit of a connection
 /// does not work for them, because they outlive it. At the limit, they send one request at a time.
-pub const REVOCATION_REQUESTS_MAX: usize = 8 * 1024;
+pub const CANCELLED_REVOCATION_REQUESTS_MAX: usize = 8 * 1024;
 /// The maximum number of waiting requests of all REST watches at one node. A watch has one in each partition that it
 /// watches. Above it, a new watch is refused. The pipeline to a leader takes as many; if other watches also use it,
 /// some are retried.

@@ -209,54 +209,99 @@ fn a_revocation_at_a_crowded_node_works_but_ends_with_its_call() {
     assert_eq!(percent_held_after_cancelled_revocation(limit, 100), 0);
 }
 
-/// Cancels the revocations of three leases, each with sessions in seven partitions that have no leader. The node has
-/// eight permits for cancelled revocations. Returns how many sessions they try to close, before and after the
-/// cancellation.
-fn sessions_that_stuck_revocations_try() -> (usize, usize) {
-    let mut executor = Executor::new();
-    let (world, cluster) = (executor.world.clone(), Cluster::new(&executor.world, 8, 1));
-    let permits = ProxyPermits {
-        revocation_requests: Semaphore::new(8).into(),
-        ..ProxyPermits::default()
-    };
-    let (client, stop) = (client(&world, &cluster, 1), CancellationToken::new());
-    let proxy = Proxy::new(client, 8, Identity::default(), permits, stop);
-    executor.block_on(async move {
+/// Leases with sessions in partitions that have no leader.
+struct Stuck {
+    cluster: Cluster,
+    world: World,
+    proxy: Proxy,
+    leases: Vec<LeaseId>,
+}
+
+impl Stuck {
+    const LEASES: usize = 3;
+    /// Of each lease.
+    const SESSIONS: usize = 7;
+    /// For the requests of cancelled revocations.
+    const PERMITS: usize = 8;
+
+    async fn new(world: World) -> Self {
+        let partitions = u32::try_from(1 + Self::SESSIONS).unwrap();
+        let cluster = Cluster::new(&world, 1 + Self::SESSIONS, 1);
+        let permits = ProxyPermits {
+            cancelled_revocation_requests: Semaphore::new(Self::PERMITS).into(),
+            ..ProxyPermits::default()
+        };
+        let (client, stop) = (client(&world, &cluster, 1), CancellationToken::new());
+        let proxy = Proxy::new(client, partitions, Identity::default(), permits, stop);
         let mut leases = Vec::new();
-        for _ in 0..3 {
+        for _ in 0..Self::LEASES {
             leases.push(lease_with_many_locks(&proxy).await);
         }
         cluster.lock().leaders[1..].fill(None);
-        let tried_in_a_second = async || {
-            cluster.lock().attempts.clear();
-            world.sleep(ms(1_000)).await;
-            let session = |(_, request): &(String, Request)| match request {
-                Request::Command(Command::Unlock { resource, .. }) => Some(resource.clone()),
-                _ => None,
-            };
-            BTreeSet::from_iter(cluster.lock().attempts.iter().filter_map(session)).len()
+        Self {
+            cluster,
+            world,
+            proxy,
+            leases,
+        }
+    }
+
+    /// The number of sessions that revocations try to close in the next second.
+    async fn tried_sessions(&self) -> usize {
+        self.cluster.lock().attempts.clear();
+        self.world.sleep(ms(1_000)).await;
+        let session = |(_, request): &(String, Request)| match request {
+            Request::Command(Command::Unlock { resource, .. }) => Some(resource.clone()),
+            _ => None,
         };
-        let before = tokio::select! {
+        BTreeSet::from_iter(self.cluster.lock().attempts.iter().filter_map(session)).len()
+    }
+
+    /// Revokes all leases, and cancels the calls after a second. Returns [`Self::tried_sessions`] of that second.
+    async fn revoke_and_cancel(&self) -> usize {
+        tokio::select! {
             biased;
-            revoked = join_all(leases.iter().map(|lease| proxy.revoke(*lease))) => panic!("{revoked:?}"),
-            tried = tried_in_a_second() => tried,
-        };
-        // Symptom: a partly revoked lease seemed to be alive.
-        assert_eq!(proxy.time_to_live(leases[2]).await.unwrap().unwrap().expires_in_ms, 0);
-        (before, tried_in_a_second().await)
-    })
+            revoked = join_all(self.leases.iter().map(|lease| self.proxy.revoke(*lease))) => panic!("{revoked:?}"),
+            tried = self.tried_sessions() => tried,
+        }
+    }
 }
 
 /// Symptom: in a burst, the last revocations sent one request at a time, and never reached their healthy partitions.
 #[test]
-fn the_limit_for_cancelled_revocations_does_not_slow_down_others() {
-    assert_eq!(sessions_that_stuck_revocations_try().0, 3 * 7);
+fn only_cancelled_revocations_share_a_limit_of_the_node() {
+    let mut executor = Executor::new();
+    let world = executor.world.clone();
+    executor.block_on(async move {
+        let stuck = Stuck::new(world).await;
+        assert_eq!(stuck.revoke_and_cancel().await, Stuck::LEASES * Stuck::SESSIONS);
+        // Symptom: a partly revoked lease seemed to be alive.
+        let lease = stuck.proxy.time_to_live(stuck.leases[0]).await.unwrap().unwrap();
+        assert_eq!(lease.expires_in_ms, 0);
+        // The limit of a connection is not enough: a client can cancel its revocations, connect again, and start more.
+        assert_eq!(stuck.tried_sessions().await, Stuck::LEASES + Stuck::PERMITS);
+    });
 }
 
-/// The limit of a connection is not enough: a client can cancel its revocations, connect again, and start more.
 #[test]
-fn cancelled_revocations_share_a_limit_of_the_node() {
-    assert_eq!(sessions_that_stuck_revocations_try().1, 3 + 8);
+fn only_a_cancelled_revocation_that_fails_is_logged() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let _logging =
+        tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish());
+    let mut executor = Executor::new();
+    let world = executor.world.clone();
+    executor.block_on(async move {
+        let stuck = Stuck::new(world).await;
+        stuck.revoke_and_cancel().await;
+        stuck.proxy.revoke(stuck.leases[0]).await.unwrap_err();
+        stuck.world.sleep(ms(60_000)).await;
+        let log = std::fs::read_to_string(&log).unwrap();
+        assert_eq!(log.matches("etcdctl lease revoke").count(), Stuck::LEASES, "{log}");
+        assert!(
+            stuck.leases.iter().all(|lease| log.contains(&lease.to_string())),
+            "{log}"
+        );
+    });
 }
 
 const SESSION: &str = ".session/0/s";

@@ -38,8 +38,8 @@ pub struct Proxy {
 pub struct ProxyPermits {
     /// For a node: [`limits::PLACES_KEPT_MAX`]. A stopping node waits for all of them.
     pub places: Arc<Semaphore>,
-    /// For a node: [`limits::REVOCATION_REQUESTS_MAX`].
-    pub revocation_requests: Arc<Semaphore>,
+    /// For a node: [`limits::CANCELLED_REVOCATION_REQUESTS_MAX`].
+    pub cancelled_revocation_requests: Arc<Semaphore>,
     /// For a connection: [`limits::CONNECTION_LEASE_REQUESTS_MAX`].
     pub lease_requests: Arc<Semaphore>,
 }
@@ -48,7 +48,7 @@ impl Default for ProxyPermits {
     fn default() -> Self {
         Self {
             places: Semaphore::new(limits::PLACES_KEPT_MAX).into(),
-            revocation_requests: Semaphore::new(limits::REVOCATION_REQUESTS_MAX).into(),
+            cancelled_revocation_requests: Semaphore::new(limits::CANCELLED_REVOCATION_REQUESTS_MAX).into(),
             lease_requests: Semaphore::new(limits::CONNECTION_LEASE_REQUESTS_MAX).into(),
         }
     }

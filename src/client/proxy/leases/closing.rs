@@ -11,29 +11,37 @@ use crate::client::proxy::Proxy;
 use crate::lock::{Command, HoldId};
 use crate::types::PartitionId;
 
-/// A revocation in progress. If it is dropped with a place, a task repeats all its steps.
+/// Continues a revocation in a task if its call is cancelled.
 struct Revocation<'a> {
     proxy: &'a Proxy,
     id: LeaseId,
     home: Session,
-    place: Option<OwnedSemaphorePermit>,
+    /// Without it, the revocation ends with its call.
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Revocation<'_> {
+    /// The call has a result, so its client knows whether to repeat it.
+    fn forget(mut self) {
+        self.permit = None;
+    }
 }
 
 impl Drop for Revocation<'_> {
     fn drop(&mut self) {
-        let Some(place) = self.place.take() else { return };
+        let Some(permit) = self.permit.take() else { return };
         let (mut proxy, id, home) = (self.proxy.clone(), self.id, self.home);
         // The task can outlive the connection, and the next connection has new permits.
-        proxy.permits.lease_requests = Arc::clone(&proxy.permits.revocation_requests);
+        proxy.permits.lease_requests = Arc::clone(&proxy.permits.cancelled_revocation_requests);
         let task = async move {
             if let Err(error) = proxy.close_all(id, home).await {
                 tracing::warn!(
                     lease = %id,
                     %error,
-                    "a client of etcd has cancelled its `LeaseRevoke`, and this node cannot finish it. Some locks may stay held until the lease ends, or is revoked again"
+                    "a client of etcd has cancelled its `LeaseRevoke`, and this node cannot finish it. Some locks may stay held until the lease expires. To free them earlier, run `etcdctl lease revoke` when all partitions have a leader"
                 );
             }
-            drop(place);
+            drop(permit);
         };
         self.proxy.client.env().spawn.spawn("revoke a lease", Box::pin(task));
     }
@@ -50,15 +58,15 @@ impl Proxy {
         let Some(lease) = self.lease(id).await? else {
             return Ok(false);
         };
-        let mut revocation = Revocation {
+        let revocation = Revocation {
             proxy: self,
             id,
             home: lease.home,
-            // A revocation frees locks and places, so it also runs without a place.
-            place: self.revocation_permit(),
+            // A revocation frees locks, so no limit may refuse it.
+            permit: self.revocation_permit(),
         };
         let result = self.close_all(id, lease.home).await;
-        revocation.place = None;
+        revocation.forget();
         result.map(|()| true)
     }
 
