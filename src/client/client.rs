@@ -20,7 +20,7 @@ use std::time::Duration;
 use guarded::Guarded;
 use rand::RngExt;
 use rand::rngs::StdRng;
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::{OnceCell, Semaphore, watch};
 
 use super::cluster_choice::{ClusterChoice, Reasons};
 use super::endpoint::Endpoint;
@@ -92,6 +92,8 @@ struct Core {
     refresh_timer: RefreshTimer,
     renewals: Renewals,
     guarded: Guarded,
+    /// Each unlock in the background has a receiver. Nothing is sent.
+    background_unlocks: watch::Sender<()>,
     /// See [`LIST_REQUESTS_MAX`].
     list_permits: Arc<Semaphore>,
     rng: Mutex<StdRng>,
@@ -117,6 +119,7 @@ impl Core {
             founding: Mutex::default(),
             renewals: Renewals::default(),
             guarded: Guarded::default(),
+            background_unlocks: watch::Sender::default(),
             list_permits,
             rng: Mutex::new(rng),
         });

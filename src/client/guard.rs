@@ -22,7 +22,8 @@ use crate::lock::{Command, HoldId, Outcome, Request};
 use crate::types::{FencingToken, Owner, Resource};
 
 /// A held lock. It is renewed in the background, unless [`LockBuilder::without_renewal`](super::LockBuilder) was set,
-/// and freed by [`LockGuard::release`] or, with best effort, on drop.
+/// and freed by [`LockGuard::release`]. A drop frees it in the background, which needs [`Client::flush`] if the program
+/// ends soon.
 ///
 /// - It is held until the certain part of its lease ends, a reply says that the lock is gone, or it is released.
 /// - Once it is lost, it stays lost.

@@ -285,6 +285,48 @@ fn a_dropped_guard_frees_the_lock_and_ends_its_renewal() {
     assert_eq!(cluster.renewals().len(), 0);
 }
 
+/// Symptom: a program dropped its guard and ended, and the lock stayed held for the whole lease.
+#[test]
+fn a_flush_waits_for_dropped_guards_and_cancelled_acquisitions() {
+    let (mut executor, cluster, client) = setup();
+    let world = executor.world.clone();
+    executor.block_on(async move {
+        let kept = client.lock("kept").acquire().await.unwrap().unwrap();
+        drop(client.lock("dropped").acquire().await.unwrap());
+        assert_eq!(cluster.held(), 2);
+        client.flush().await.unwrap();
+        assert_eq!(cluster.held(), 1);
+
+        let before_reply = cluster.lock().latency * 3 / 2;
+        tokio::select! {
+            biased;
+            guard = client.lock("cancelled").acquire() => panic!("{guard:?}"),
+            () = world.sleep(before_reply) => assert_eq!(cluster.held(), 2),
+        }
+        client.flush().await.unwrap();
+        assert_eq!(cluster.held(), 1);
+        assert!(kept.is_held());
+    });
+}
+
+#[test]
+fn a_flush_fails_after_the_timeout_and_the_unlock_continues() {
+    let (mut executor, cluster, client) = setup();
+    let world = executor.world.clone();
+    executor.block_on(async move {
+        let guard = client.lock("a").acquire().await.unwrap();
+        cluster.lock().faults.request_lost = 100;
+        drop(guard);
+        let began = world.now();
+        let error = client.with_timeout(ms(500)).flush().await.unwrap_err();
+        assert!(error.to_string().contains("1 unlock(s) had no reply"), "{error}");
+        assert_eq!((world.now() - began, cluster.held()), (ms(500), 1));
+        cluster.lock().faults.request_lost = 0;
+        client.flush().await.unwrap();
+        assert_eq!(cluster.held(), 0);
+    });
+}
+
 #[test]
 fn a_renewal_under_way_does_not_revive_a_released_lock() {
     let (mut executor, cluster, guard) = held();

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::Client;
+use crate::client::ClientError;
 use crate::lock::{Command, Request};
 
 /// The timeout of one request. It is repeated until the hold has ended.
@@ -12,6 +13,36 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 impl Client {
+    /// Waits for the unlocks that this client and its clones send in the background: those of dropped guards, and of
+    /// cancelled acquisitions. Call it before the program ends. Otherwise these locks stay held until their leases end.
+    ///
+    /// It does not release a guard that still exists. The client can still be used afterwards.
+    ///
+    /// ```no_run
+    /// # async fn example(client: kapu::Client) -> Result<(), kapu::ClientError> {
+    /// let result = run(&client).await; // it may drop a guard, for example with `?`
+    /// client.flush().await?;
+    /// # result
+    /// # }
+    /// # async fn run(client: &kapu::Client) -> Result<(), kapu::ClientError> { Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// [`ClientError::Unknown`] if some unlocks have no reply within the timeout. They continue in the background.
+    pub async fn flush(&self) -> Result<(), ClientError> {
+        let (unlocks, timeout) = (&self.core.background_unlocks, self.timeout);
+        tokio::select! {
+            biased;
+            () = unlocks.closed() => Ok(()),
+            () = self.env().clock.sleep(timeout) => Err(ClientError::Unknown {
+                last: format!(
+                    "{} unlock(s) had no reply within {timeout:?}; if the program ends now, these locks may stay held until their leases end",
+                    unlocks.receiver_count()
+                ),
+            }),
+        }
+    }
+
     /// Sends a command that ends a hold or a place in a line, in the background. Repeats it until there is an outcome,
     /// or until `time` is over: then the hold has ended anyway. `command` returns the command for the present moment.
     pub(in crate::client) fn finish_in_background(
@@ -19,8 +50,9 @@ impl Client {
         command: impl Fn() -> Command + Send + 'static,
         time: Duration,
     ) {
-        let client = self.clone();
+        let (client, counted) = (self.clone(), self.core.background_unlocks.subscribe());
         let finish = async move {
+            let _counted = counted;
             let deadline = client.now().saturating_add(time);
             let mut pause = PAUSE_MIN;
             while client.now() < deadline {
