@@ -133,9 +133,9 @@ impl LockBuilder {
         self.permits(Permits::SHARED.0)
     }
 
-    /// Allows `permits` programs to hold the lock at the same time, this one included. Default 1. All programs should
-    /// use the same number; if they do not, the lowest one of the holders counts. [`LockGuard::slot`] tells the holders
-    /// apart.
+    /// Allows `permits` programs to hold the lock at the same time, this one included: 1 to 1,024, by default 1. All
+    /// programs should use the same number; if they do not, the lowest one of the holders counts. [`LockGuard::slot`]
+    /// tells the holders apart.
     pub const fn permits(mut self, permits: u32) -> Self {
         self.permits = permits;
         self
@@ -223,6 +223,9 @@ impl LockBuilder {
     /// sent. Only the fencing token protects from these: send it with each write. To clean up after a loss, use
     /// [`LockBuilder::acquire`] and [`LockGuard::lost`] instead.
     ///
+    /// Code that blocks its thread can stop the renewal, also in a runtime with several threads. Run it with
+    /// `tokio::task::spawn_blocking`. `Some` means that the work is complete, not that the lock was held to its end.
+    ///
     /// ```no_run
     /// # async fn example(client: kapu::Client) -> Result<(), kapu::ClientError> {
     /// let lock = client.lock("nightly-report");
@@ -263,7 +266,11 @@ impl LockBuilder {
         let resource = Resource::new(&self.name)?;
         let ttl_ms = check_ttl(self.ttl)?;
         self.hold_time.at_least.map(check_ttl).transpose()?;
-        let permits = types::check_permits(self.permits)?;
+        let permits = match self.permits {
+            // Only in the protocol does zero mean the default.
+            0 => Err(types::InvalidInput::ManyPermits(0)),
+            permits => types::check_permits(permits),
+        }?;
         let info = Info::new(&self.info)?;
         let lock_delay_ms = u32::try_from(millis(self.lock_delay)).unwrap_or(u32::MAX);
         let owner = self.owner.unwrap_or_else(|| self.client.new_owner());

@@ -44,8 +44,11 @@ fn a_semaphore_has_as_many_holders_as_permits() {
         "it is free again"
     );
     drop(second);
-    let refused = executor.block_on(client.lock("workers").permits(5000).acquire());
-    assert!(matches!(refused, Err(ClientError::InvalidInput(_))), "{refused:?}");
+    // Symptom: a program computed a limit of zero, and one worker ran all the same.
+    for permits in [0, 5000] {
+        let refused = executor.block_on(client.lock("workers").permits(permits).acquire());
+        assert!(matches!(refused, Err(ClientError::InvalidInput(_))), "{refused:?}");
+    }
 }
 
 #[test]
