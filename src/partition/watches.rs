@@ -185,6 +185,12 @@ impl Watches {
         revision >= self.forgotten && term == Some(revision.term)
     }
 
+    /// Whether more than a quarter of the kept events are after a revision.
+    fn is_old(&self, revision: Revision) -> bool {
+        let later = self.kept.len() - self.kept.partition_point(|kept| kept.revision <= revision);
+        later > self.kept.len() / 4
+    }
+
     /// Adds the events of a marked entry, and answers those who watch for them.
     pub fn add(&mut self, entry: Position, at: Option<Hlc>, events: Vec<Arc<dyn StateEvent>>) {
         self.last_was_marked = true;
@@ -261,7 +267,12 @@ impl Watches {
             return reply.send(Ok(Answer::new(Watched::Events { events, revision })));
         }
         if self.waiting >= self.waiting_max {
-            return reply.send(Err(Full::Watchers(self.waiting_max as u64).into()));
+            // A refusal has no revision, so that of a watcher that asks again and again would be forgotten. But a new
+            // revision in each reply would make it ask without a pause.
+            return reply.send(match self.is_old(begin) {
+                true => Ok(Answer::new(Watched::Events { events, revision })),
+                false => Err(Full::Watchers(self.waiting_max as u64).into()),
+            });
         }
         reply.leave_mailbox();
         self.waiting += 1;

@@ -220,6 +220,27 @@ fn watchers_over_the_limit_are_refused() {
     assert!(ask(&mut watches, "a", Some(revision(6, 0)), 5).try_recv().is_err());
 }
 
+/// Symptom: the watcher of a quiet lock in a busy partition got `Compacted`, and lost events that the node still had.
+#[test]
+fn the_revision_of_a_watcher_without_room_advances_before_it_is_forgotten() {
+    let mut watches = Watches::new(at(0));
+    watches.limit(&StateBytes::new(100 * limits::STATE_EVENT_COST_BYTES), 0, 0);
+    let (mut bookmark, mut advances) = (revision(1, 0), 0);
+    for index in 1..=1_000 {
+        watches.add(at(index), None, touched(&["busy"]));
+        match ask(&mut watches, "quiet", Some(bookmark), index).try_recv().unwrap() {
+            Ok(answer) => {
+                let Watched::Events { revision, .. } = answer.open().unwrap() else {
+                    panic!("the revision is forgotten after entry {index}");
+                };
+                (bookmark, advances) = (revision, advances + 1);
+            }
+            Err(error) => assert_eq!(error, Full::Watchers(0).into()),
+        }
+    }
+    assert!(advances < 100, "only a refusal makes a watcher pause: {advances}");
+}
+
 #[test]
 fn an_event_reaches_exactly_the_watchers_of_its_prefixes() {
     let prefixes = ["", "a", "a/", "a/b", "a/bc", "a/bé", "a/bée", "a/c", "b", "á"];
