@@ -17,7 +17,7 @@ use super::client::{Answer, Client};
 use super::error::ClientError;
 use crate::clock::BoxFuture;
 use crate::lock::{self, Bookmark, Event, EventKind, Holder, Outcome, Request, WatchedEvent};
-use crate::types::{ClusterId, FencingToken, Index, PartitionId, Resource, Revision, Term};
+use crate::types::{ClusterId, FencingToken, Full, Index, PartitionId, Resource, Revision, Term};
 use crate::wire::timeout_for_wait;
 
 /// How long a node may wait for events before it replies. If a node hangs, its watchers ask another one after a third
@@ -224,7 +224,7 @@ impl Client {
             let (cluster, partitions) = self.cluster_and_partitions(oldest).await?;
             let mut watch = Watch::new(self, target.clone(), partitions, &Position::default());
             while watch.after.values().any(Option::is_none) {
-                watch.receive().await?;
+                watch.receive_while_starting().await?;
                 // After a restore, an old node may have named its number of partitions, while the new cluster replies.
                 if let Some(Some(after)) = watch.after.get(&watch.last)
                     && after.cluster != cluster
@@ -246,7 +246,7 @@ impl Client {
     pub(super) async fn watch_partitions(&self, target: WatchTarget, partitions: u32) -> Result<Watch, ClientError> {
         let mut watch = Watch::new(self, target, partitions, &Position::default());
         while watch.after.values().any(Option::is_none) {
-            watch.receive().await?;
+            watch.receive_while_starting().await?;
         }
         Ok(watch)
     }
@@ -335,6 +335,15 @@ impl Watch {
             position.revisions.insert(self.last, self.delivered);
         }
         position
+    }
+
+    /// A full partition may refuse its second request before another one has answered its first. The start succeeds all
+    /// the same, so that it does not depend on the order of the replies.
+    async fn receive_while_starting(&mut self) -> Result<(), ClientError> {
+        match self.receive().await {
+            Err(ClientError::Full(Full::Watchers(_))) => Ok(()),
+            result => result,
+        }
     }
 
     /// Waits for the reply of one partition, and sends it the next request.

@@ -2,6 +2,7 @@
 
 use std::sync::Mutex;
 
+use futures_util::FutureExt as _;
 use kapu::admin::AdminCaller;
 use kapu::client::{CallOptions, Caller, ClientError};
 use kapu::clock::{BoxFuture, Clock as _};
@@ -15,10 +16,12 @@ use super::*;
 const CLUSTER: ClusterId = ClusterId(1);
 const FULL: Full = Full::Watchers(1);
 
-/// The leader of the only partition, which has no events.
+/// The leader of two partitions without events. The second one replies slowly, and always has room.
 struct Leader {
-    /// The number of requests that it answers before it is full. The first request of a watch does not count.
+    world: World,
+    /// The number of requests with a revision that the first partition answers before it is full.
     answers: usize,
+    /// All requests for that partition.
     requests: Mutex<usize>,
 }
 
@@ -30,16 +33,28 @@ impl AdminCaller for Leader {
         };
         Box::pin(std::future::ready(Ok(NodeStatus {
             cluster_id: CLUSTER,
-            partitions: vec![partition],
+            partitions: vec![partition; 2],
             ..NodeStatus::default()
         })))
     }
 }
 
 impl Caller for Leader {
-    fn call(&self, _: &str, _: CallOptions, _: Request, _: Duration) -> BoxFuture<'static, Result<Outcome, CallError>> {
+    fn call(
+        &self,
+        _: &str,
+        _: CallOptions,
+        request: Request,
+        _: Duration,
+    ) -> BoxFuture<'static, Result<Outcome, CallError>> {
         let (cluster, revision, mut requests) = (CLUSTER, Revision::default(), self.requests.lock().unwrap());
         let (events, next) = (Vec::new(), Bookmark { cluster, revision });
+        if let Request::Watch(watch) = request
+            && watch.partition.0 == 1
+        {
+            let pause = self.world.sleep(ms(if watch.after.is_some() { 6_000 } else { 100 }));
+            return Box::pin(pause.map(move |()| Ok(Outcome::Watched { events, next })));
+        }
         let reply = match *requests <= self.answers {
             true => Ok(Outcome::Watched { events, next }),
             false => Err(RequestError::from(FULL).into()),
@@ -53,7 +68,11 @@ impl Caller for Leader {
 fn watch_until_full(answers: usize) -> (Option<ClientError>, usize) {
     let mut executor = Executor::new();
     let (world, requests) = (executor.world.clone(), Mutex::default());
-    let leader = Arc::new(Leader { answers, requests });
+    let leader = Arc::new(Leader {
+        world: world.clone(),
+        answers,
+        requests,
+    });
     let env = ClientEnv {
         caller: leader.clone(),
         clock: Arc::new(world.clone()),
@@ -71,9 +90,10 @@ fn watch_until_full(answers: usize) -> (Option<ClientError>, usize) {
     (error, *leader.requests.lock().unwrap() - 1 - answers)
 }
 
+/// Symptom: the start failed, if the refusal came before the first reply of another partition.
 #[test]
-fn a_new_watch_reports_that_its_partition_is_full() {
-    assert_eq!(watch_until_full(0), (Some(ClientError::Full(FULL)), 1));
+fn a_new_watch_starts_and_then_reports_that_a_partition_is_full() {
+    assert_eq!(watch_until_full(0), (Some(ClientError::Full(FULL)), 2));
 }
 
 /// Symptom: a client that opened and closed many watches ended the streams of all others.
