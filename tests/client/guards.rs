@@ -319,12 +319,33 @@ fn a_flush_fails_after_the_timeout_and_the_unlock_continues() {
         drop(guard);
         let began = world.now();
         let error = client.with_timeout(ms(500)).flush().await.unwrap_err();
-        assert!(error.to_string().contains("1 unlock(s) had no reply"), "{error}");
+        assert!(
+            error.to_string().contains("1 unlock(s) are still in progress"),
+            "{error}"
+        );
         assert_eq!((world.now() - began, cluster.held()), (ms(500), 1));
         cluster.lock().faults.request_lost = 0;
         client.flush().await.unwrap();
         assert_eq!(cluster.held(), 0);
     });
+}
+
+/// After a long outage, the pause between two attempts is longer than the timeout of a flush.
+#[test]
+fn a_flush_ends_the_pause_of_an_unlock() {
+    for outage_s in (200..270).step_by(10) {
+        let (mut executor, cluster, client) = setup();
+        let world = executor.world.clone();
+        executor.block_on(async move {
+            let guard = client.lock("a").ttl(ms(3_600_000)).acquire().await.unwrap();
+            cluster.lock().faults.request_lost = 100;
+            drop(guard);
+            world.sleep(ms(outage_s * 1_000)).await;
+            cluster.lock().faults.request_lost = 0;
+            client.flush().await.unwrap();
+            assert_eq!(cluster.held(), 0);
+        });
+    }
 }
 
 #[test]

@@ -16,7 +16,9 @@ impl Client {
     /// Waits for the unlocks that this client and its clones send in the background: those of dropped guards, and of
     /// cancelled acquisitions. Call it before the program ends. Otherwise these locks stay held until their leases end.
     ///
-    /// It does not release a guard that still exists. The client can still be used afterwards.
+    /// It does not release a guard that still exists. It also waits for guards that are dropped during the call, so
+    /// stop other tasks first. `Ok` means that the client has nothing more to send: it gives up an unlock when the
+    /// time of its lease is over, or if the cluster refuses it for good, for example without a permission.
     ///
     /// ```no_run
     /// # async fn example(client: kapu::Client) -> Result<(), kapu::ClientError> {
@@ -28,15 +30,16 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// [`ClientError::Unknown`] if some unlocks have no reply within the timeout. They continue in the background.
+    /// [`ClientError::Unknown`] if some unlocks are not finished within the timeout. They continue in the background.
     pub async fn flush(&self) -> Result<(), ClientError> {
         let (unlocks, timeout) = (&self.core.background_unlocks, self.timeout);
+        unlocks.send_replace(());
         tokio::select! {
             biased;
             () = unlocks.closed() => Ok(()),
             () = self.env().clock.sleep(timeout) => Err(ClientError::Unknown {
                 last: format!(
-                    "{} unlock(s) had no reply within {timeout:?}; if the program ends now, these locks may stay held until their leases end",
+                    "{} unlock(s) are still in progress after {timeout:?}; if the program ends now, these locks may stay held until their leases end",
                     unlocks.receiver_count()
                 ),
             }),
@@ -50,9 +53,8 @@ impl Client {
         command: impl Fn() -> Command + Send + 'static,
         time: Duration,
     ) {
-        let (client, counted) = (self.clone(), self.core.background_unlocks.subscribe());
+        let (client, mut flushes) = (self.clone(), self.core.background_unlocks.subscribe());
         let finish = async move {
-            let _counted = counted;
             let deadline = client.now().saturating_add(time);
             let mut pause = PAUSE_MIN;
             while client.now() < deadline {
@@ -63,7 +65,11 @@ impl Client {
                 if !result.is_err_and(|error| error.is_retryable()) {
                     return;
                 }
-                client.env().clock.sleep(pause).await;
+                tokio::select! {
+                    biased;
+                    _ = flushes.changed() => {}
+                    () = client.env().clock.sleep(pause) => {}
+                }
                 pause = (pause * 2).min(PAUSE_MAX);
             }
         };
