@@ -11,10 +11,10 @@ use rcgen::{
     Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, date_time_ymd,
 };
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName};
 use serde::{Deserialize, Serialize};
 use x509_parser::extensions::GeneralName;
-use x509_parser::parse_x509_certificate;
+use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
 use super::files::{at, replace, replace_together};
 use crate::cli::exit::{Exit, Failure};
@@ -64,7 +64,7 @@ impl Authority {
         replace(&folder.join(Tls::CA), &params.self_signed(&key)?.pem())?;
         let authority = Self::open(folder)?;
         authority.save(&[])?;
-        authority.publish_revoked(&[])?;
+        authority.publish_revoked(&[], SystemClock.wall())?;
         Ok(authority)
     }
 
@@ -164,12 +164,12 @@ impl Authority {
             record.revoked_at.get_or_insert(SystemClock.wall().as_secs());
         }
         self.save(&records)?;
-        self.publish_revoked(&records)
+        self.publish_revoked(&records, SystemClock.wall())
     }
 
     /// Also writes the list to the folders of all certificates, so that a later copy of one has no old list.
-    fn publish_revoked(&self, records: &[Record]) -> Result<(), Failure> {
-        let (epoch, now, mut revoked_certs) = (date_time_ymd(1970, 1, 1), SystemClock.wall(), Vec::new());
+    fn publish_revoked(&self, records: &[Record], now: Duration) -> Result<(), Failure> {
+        let (epoch, mut revoked_certs) = (date_time_ymd(1970, 1, 1), Vec::new());
         for record in records {
             let Some(seconds) = record.revoked_at else { continue };
             revoked_certs.push(RevokedCertParams {
@@ -181,10 +181,12 @@ impl Authority {
                 invalidity_date: None,
             });
         }
+        // Nodes refuse a list with a lower number, and the last list may come from a clock that was ahead.
+        let number = list_number_in(&self.folder).map_or(0, |last| last.saturating_add(1));
         let params = CertificateRevocationListParams {
             this_update: epoch + now - BACKDATED,
             next_update: epoch + now + CA_VALID,
-            crl_number: millis(now).into(),
+            crl_number: number.max(millis(now)).into(),
             issuing_distribution_point: None,
             revoked_certs,
             key_identifier_method: KeyIdMethod::Sha256,
@@ -211,6 +213,12 @@ impl Authority {
             &serde_json::to_string_pretty(records).expect("records are JSON"),
         )
     }
+}
+
+/// The number of the revocation list in `folder`; `None` if it has none, or cannot be read.
+fn list_number_in(folder: &Path) -> Option<u64> {
+    let der = CertificateRevocationListDer::from_pem_file(folder.join(Tls::REVOKED)).ok()?;
+    parse_x509_crl(&der).ok()?.1.crl_number()?.try_into().ok()
 }
 
 /// The hosts of the certificate in `folder`; `None` if it has none, or cannot be read.
@@ -255,4 +263,23 @@ fn params_of(name: &str, hosts: &[String], valid: Duration) -> Result<Certificat
 
 fn invalid(message: String) -> Failure {
     Failure::new(Exit::Usage, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Symptom: after one list from a clock that was ahead, the nodes refused all later revocations.
+    #[test]
+    fn the_number_of_the_revocation_list_rises_even_if_the_clock_goes_back() {
+        let folder = tempfile::tempdir().unwrap();
+        let authority = Authority::create(folder.path()).unwrap();
+        authority.issue("thief", &[], Duration::from_hours(1)).unwrap();
+        let tomorrow = SystemClock.wall() + Duration::from_hours(24);
+        authority
+            .publish_revoked(&authority.records().unwrap(), tomorrow)
+            .unwrap();
+        authority.revoke("thief").unwrap();
+        assert_eq!(list_number_in(folder.path()), Some(millis(tomorrow) + 1));
+    }
 }
