@@ -1,6 +1,8 @@
 //! Turns PEM files into the settings of rustls, and verifies certificates with them.
 
+use std::fmt::Display;
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::client::{Resumption, WebPkiServerVerifier};
@@ -103,11 +105,27 @@ pub fn explain(error: &Error) -> String {
         Error::InvalidCertificate(CertificateError::NotValidForName) => {
             "the certificate has only a wildcard for the node name".to_owned()
         }
+        // The texts of rustls contain the current time, so each repetition would be logged as a new error.
+        Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. }) => format!(
+            "the certificate is not valid before {}; check the clock of this machine, and of the one that has created it",
+            date(*not_before)
+        ),
+        Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
+            format!(
+                "the certificate has expired at {}; renew it, or check the clock of this machine",
+                date(*not_after)
+            )
+        }
         Error::InvalidCertificate(error) => error.to_string(),
         Error::AlertReceived(alert) => format!("the other side refuses our certificate ({alert:?})"),
         Error::InvalidMessage(_) => "the other side does not use TLS; give --tls-dir to both sides".to_owned(),
         error => error.to_string(),
     }
+}
+
+/// A time of a certificate. Its year has four digits, so it can be formatted.
+fn date(time: UnixTime) -> impl Display {
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(time.as_secs()))
 }
 
 /// Everything that follows from one version of the files.
@@ -175,5 +193,28 @@ impl Configs {
             client,
             server,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Symptom: a node logged the same refused certificate every second.
+    #[test]
+    fn the_text_for_a_certificate_outside_its_time_does_not_change() {
+        let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+        let texts = |time| {
+            let (not_before, not_after) = (at(253_402_300_799), at(60));
+            [
+                CertificateError::NotValidYetContext { time, not_before },
+                CertificateError::ExpiredContext { time, not_after },
+            ]
+            .map(|error| explain(&error.into()))
+        };
+        let [early, late] = texts(at(100));
+        assert!(early.contains("before 9999-12-31T23:59:59Z"), "{early}");
+        assert!(late.contains("expired at 1970-01-01T00:01:00Z"), "{late}");
+        assert_eq!(texts(at(101)), [early, late]);
     }
 }
