@@ -68,7 +68,7 @@ impl Setup {
     fn unlock(&mut self, token: FencingToken) {
         let (proxy, lease) = (self.proxy.clone(), self.lease);
         let unlock = async move { proxy.unlock(lease, Resource::new("a").unwrap(), token).await };
-        self.executor.block_on(unlock).unwrap();
+        assert!(self.executor.block_on(unlock).unwrap());
     }
 
     fn token_after_a_minute(mut self) -> Option<FencingToken> {

@@ -96,7 +96,9 @@ def test_leases_of_etcd_are_private(secure, name):
         names = [f"{name}{number}" for number in range(8)]
         for each in names:
             key = LockStub(own).Lock(etcd_lock.LockRequest(name=each.encode(), lease=lease)).key
-            LockStub(foreign).Unlock(etcd_lock.UnlockRequest(key=key))
+            # Symptom: the call succeeded, although it had no effect.
+            with pytest.raises(grpc.RpcError, match="belongs to another identity"):
+                LockStub(foreign).Unlock(etcd_lock.UnlockRequest(key=key))
         with pytest.raises(grpc.RpcError, match="lease not found"):
             lease_pb2_grpc.LeaseStub(foreign).LeaseRevoke(lease_pb2.LeaseRevokeRequest(ID=lease))
         link = node.holder(names[0])["owner"] + "/1"

@@ -47,7 +47,12 @@ impl Etcd {
     /// As in etcd, this also succeeds if the hold has ended already.
     pub(super) async fn release(&self, key: &[u8]) -> Result<(), Status> {
         let Key { resource, lease, token } = Key::decode(key)?;
-        self.proxy.unlock(lease, resource, token).await.map_err(status_of)
+        match self.proxy.unlock(lease, resource, token).await.map_err(status_of)? {
+            true => Ok(()),
+            false => Err(Status::permission_denied(
+                "the lock is still held: this hold belongs to another identity, or was taken with another protocol. Release it there, or use `kapu force-release`",
+            )),
+        }
     }
 }
 

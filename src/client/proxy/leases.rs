@@ -252,13 +252,19 @@ impl Proxy {
         Ok(token)
     }
 
-    /// Ends one hold of a lease, if it still exists.
-    pub async fn unlock(&self, id: LeaseId, resource: Resource, token: FencingToken) -> Result<(), ClientError> {
-        let (owner, hold) = (
-            self.lock_owner(id, resource.partition(self.partitions)),
-            HoldId::Token(token),
-        );
-        self.command(Command::Unlock { resource, owner, hold }).await.map(drop)
+    /// Ends one hold of a lease, if it still exists. Returns false if the hold exists, but has another owner.
+    pub async fn unlock(&self, id: LeaseId, resource: Resource, token: FencingToken) -> Result<bool, ClientError> {
+        let unlock = Command::Unlock {
+            owner: self.lock_owner(id, resource.partition(self.partitions)),
+            resource: resource.clone(),
+            hold: HoldId::Token(token),
+        };
+        if self.command(unlock).await? != Outcome::InvalidOwner {
+            return Ok(true);
+        }
+        // That is also the outcome if the hold has ended, and the lock has a new holder.
+        let holder = self.client.active_holder(resource.as_str()).await?;
+        Ok(holder.is_none_or(|holder| holder.fencing_token != token))
     }
 
     /// Replaces the information of one hold of a lease. Returns false if the hold has ended.

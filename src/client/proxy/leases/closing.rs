@@ -37,8 +37,9 @@ impl Drop for Revocation<'_> {
             if let Err(error) = proxy.close_all(id, home).await {
                 tracing::warn!(
                     lease = %id,
+                    identity = proxy.identity.as_str(),
                     %error,
-                    "a client of etcd has cancelled its `LeaseRevoke`, and this node cannot finish it. Some locks may stay held until the lease expires. To free them earlier, run `etcdctl lease revoke` when all partitions have a leader"
+                    "a client of etcd has cancelled its `LeaseRevoke`, and this node cannot finish it. Some locks may stay held until the lease expires. To free them earlier, run `etcdctl lease revoke` as this identity when all partitions have a leader, or use `kapu force-release`"
                 );
             }
             drop(permit);
