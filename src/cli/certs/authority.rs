@@ -215,10 +215,12 @@ impl Authority {
     }
 }
 
-/// The number of the revocation list in `folder`; `None` if it has none, or cannot be read.
+/// The highest number of the revocation lists in `folder`; while a CA is replaced, there are two. `None` if none can be
+/// read.
 fn list_number_in(folder: &Path) -> Option<u64> {
-    let der = CertificateRevocationListDer::from_pem_file(folder.join(Tls::REVOKED)).ok()?;
-    parse_x509_crl(&der).ok()?.1.crl_number()?.try_into().ok()
+    let lists = CertificateRevocationListDer::pem_file_iter(folder.join(Tls::REVOKED)).ok()?;
+    let number = |der: CertificateRevocationListDer<'_>| parse_x509_crl(&der).ok()?.1.crl_number()?.try_into().ok();
+    lists.map_while(Result::ok).filter_map(number).max()
 }
 
 /// The hosts of the certificate in `folder`; `None` if it has none, or cannot be read.
@@ -275,10 +277,13 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let authority = Authority::create(folder.path()).unwrap();
         authority.issue("thief", &[], Duration::from_hours(1)).unwrap();
+        let path = folder.path().join(Tls::REVOKED);
+        let earlier_list = read_file(&path).unwrap();
         let tomorrow = SystemClock.wall() + Duration::from_hours(24);
         authority
             .publish_revoked(&authority.records().unwrap(), tomorrow)
             .unwrap();
+        replace(&path, &(earlier_list + &read_file(&path).unwrap())).unwrap();
         authority.revoke("thief").unwrap();
         assert_eq!(list_number_in(folder.path()), Some(millis(tomorrow) + 1));
     }
