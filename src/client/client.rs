@@ -92,7 +92,7 @@ struct Core {
     refresh_timer: RefreshTimer,
     renewals: Renewals,
     guarded: Guarded,
-    /// Each unlock in the background has a receiver. A flush sends a message, which ends their pauses.
+    /// Each unlock in the background has a receiver. A flush sends a message, which shortens their pauses.
     background_unlocks: watch::Sender<()>,
     /// See [`LIST_REQUESTS_MAX`].
     list_permits: Arc<Semaphore>,

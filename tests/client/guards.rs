@@ -330,22 +330,44 @@ fn a_flush_fails_after_the_timeout_and_the_unlock_continues() {
     });
 }
 
-/// After a long outage, the pause between two attempts is longer than the timeout of a flush.
-#[test]
-fn a_flush_ends_the_pause_of_an_unlock() {
-    for outage_s in (200..270).step_by(10) {
+/// Drops a guard during an outage, and flushes 200 to 260 s later: the pauses of the unlock then last a minute.
+/// The outage ends `outage_left` after the start of the flush, and the lease `lease_left` after it.
+/// Returns the number of held locks after each flush.
+fn flush_after_long_outage(outage_left: Duration, lease_left: Duration, timeout: Duration) -> Vec<usize> {
+    let flush_after = |wait: Duration| {
         let (mut executor, cluster, client) = setup();
         let world = executor.world.clone();
         executor.block_on(async move {
-            let guard = client.lock("a").ttl(ms(3_600_000)).acquire().await.unwrap();
+            let guard = client.lock("a").ttl(wait + lease_left).acquire().await.unwrap();
             cluster.lock().faults.request_lost = 100;
             drop(guard);
-            world.sleep(ms(outage_s * 1_000)).await;
-            cluster.lock().faults.request_lost = 0;
-            client.flush().await.unwrap();
-            assert_eq!(cluster.held(), 0);
-        });
-    }
+            world.sleep(wait).await;
+            let heal = async {
+                world.sleep(outage_left).await;
+                cluster.lock().faults.request_lost = 0;
+            };
+            let client = client.with_timeout(timeout);
+            tokio::join!(client.flush(), heal).0.unwrap();
+            cluster.held()
+        })
+    };
+    (200..=260)
+        .step_by(10)
+        .map(Duration::from_secs)
+        .map(flush_after)
+        .collect()
+}
+
+#[test]
+fn a_flush_shortens_the_pauses_of_an_unlock() {
+    let hour = ms(3_600_000);
+    assert_eq!(flush_after_long_outage(ms(0), hour, ms(10_000)), [0; 7]);
+    assert_eq!(flush_after_long_outage(ms(21_000), hour, ms(30_000)), [0; 7]);
+}
+
+#[test]
+fn a_flush_ends_with_the_lease() {
+    flush_after_long_outage(ms(60_000), ms(3_000), ms(3_500));
 }
 
 #[test]

@@ -65,12 +65,12 @@ impl Client {
                 if !result.is_err_and(|error| error.is_retryable()) {
                     return;
                 }
-                tokio::select! {
+                let left = deadline.saturating_sub(client.now());
+                pause = tokio::select! {
                     biased;
-                    _ = flushes.changed() => {}
-                    () = client.env().clock.sleep(pause) => {}
-                }
-                pause = (pause * 2).min(PAUSE_MAX);
+                    _ = flushes.changed() => PAUSE_MIN,
+                    () = client.env().clock.sleep(pause.min(left)) => (pause * 2).min(PAUSE_MAX),
+                };
             }
         };
         self.core.env.spawn.spawn("client unlock", Box::pin(finish));
