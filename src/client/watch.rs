@@ -291,7 +291,7 @@ impl Watch {
     /// # Errors
     /// [`ClientError`]. The watch can still be used, and continues where it was. But after [`ClientError::Compacted`],
     /// some events are missing. Only a watch that has just been created gets [`ClientError::Full`]. If a partition
-    /// becomes full later, its events come up to a second late.
+    /// becomes full later, its events come up to a second late, and a busy cluster may drop them before that.
     pub async fn next(&mut self) -> Result<Event, ClientError> {
         loop {
             if let Some(seen) = self.events.pop_front() {

@@ -252,7 +252,8 @@ impl Proxy {
         Ok(token)
     }
 
-    /// Ends one hold of a lease, if it still exists. Returns false if the hold exists, but has another owner.
+    /// Ends one hold of a lease, if it still exists. Returns false if `token` is that of the first holder of the lock,
+    /// and that is another owner.
     pub async fn unlock(&self, id: LeaseId, resource: Resource, token: FencingToken) -> Result<bool, ClientError> {
         let unlock = Command::Unlock {
             owner: self.lock_owner(id, resource.partition(self.partitions)),
