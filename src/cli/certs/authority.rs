@@ -26,6 +26,7 @@ use crate::security::{FileError, Identity, Tls, read_file};
 const KEY: &str = "ca.key";
 /// The list of all certificates, from which the list of the revoked ones is made.
 const RECORDS: &str = "ca.json";
+const END_OF_LIST: &str = "-----END X509 CRL-----";
 const CA_VALID: Duration = Duration::from_hours(20 * 365 * 24);
 /// A certificate begins that much earlier, for machines whose clocks are behind.
 const BACKDATED: Duration = Duration::from_hours(1);
@@ -42,6 +43,8 @@ struct Record {
 pub struct Authority {
     folder: PathBuf,
     issuer: Issuer<'static, KeyPair>,
+    /// The names of the other CAs in `ca.crt`. There is one while a CA is replaced.
+    other_cas: BTreeSet<String>,
     /// Other commands wait until this one has changed the records.
     _lock: File,
 }
@@ -86,16 +89,23 @@ impl Authority {
             parse_x509_certificate(der)
                 .is_ok_and(|(_, ca)| ca.public_key().subject_public_key.data == key.public_key_raw())
         };
-        let own = CertificateDer::pem_slice_iter(read_file(&ca_path)?.as_bytes())
+        let (own, others): (Vec<_>, Vec<_>) = CertificateDer::pem_slice_iter(read_file(&ca_path)?.as_bytes())
             .flatten()
-            .find(has_key);
-        let own = own.ok_or_else(|| FileError::new(&ca_path, "it has no certificate for ca.key"))?;
-        let issuer = Issuer::from_ca_cert_der(&own, key).map_err(at(&ca_path))?;
+            .partition(has_key);
+        let own = own
+            .first()
+            .ok_or_else(|| FileError::new(&ca_path, "it has no certificate for ca.key"))?;
+        let subject = |der: &CertificateDer<'_>| Some(parse_x509_certificate(der).ok()?.1.subject().to_string());
         Ok(Self {
             folder: folder.to_owned(),
-            issuer,
+            issuer: Issuer::from_ca_cert_der(own, key).map_err(at(&ca_path))?,
+            other_cas: others.iter().filter_map(subject).collect(),
             _lock: lock,
         })
+    }
+
+    pub const fn other_cas(&self) -> &BTreeSet<String> {
+        &self.other_cas
     }
 
     /// Writes a new key and its certificate, and returns their folder. Only nodes have `hosts`.
@@ -181,8 +191,12 @@ impl Authority {
                 invalidity_date: None,
             });
         }
+        let of_records = records.iter().map(|record| self.folder.join(&record.name));
+        let mut folders = BTreeSet::from_iter(of_records.filter(|folder| folder.is_dir()));
+        folders.insert(self.folder.clone());
         // Nodes refuse a list with a lower number, and the last list may come from a clock that was ahead.
-        let number = list_number_in(&self.folder).map_or(0, |last| last.saturating_add(1));
+        let last = folders.iter().filter_map(|folder| list_number_in(folder)).max();
+        let number = last.map_or(0, |last| last.saturating_add(1));
         let params = CertificateRevocationListParams {
             this_update: epoch + now - BACKDATED,
             next_update: epoch + now + CA_VALID,
@@ -191,15 +205,24 @@ impl Authority {
             revoked_certs,
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let list = params.signed_by(&self.issuer)?.pem()?;
-        let folders = records
-            .iter()
-            .map(|record| self.folder.join(&record.name))
-            .filter(|folder| folder.is_dir());
-        for folder in [self.folder.clone()].into_iter().chain(folders) {
-            replace(&folder.join(Tls::REVOKED), &list)?;
+        let lists = params.signed_by(&self.issuer)?.pem()? + &self.lists_of_other_cas();
+        for folder in folders {
+            replace(&folder.join(Tls::REVOKED), &lists)?;
         }
         Ok(())
+    }
+
+    /// The part of `ca.crl` that the other CAs have signed. Without it, their revoked certificates would be valid again.
+    fn lists_of_other_cas(&self) -> String {
+        let issuer = |pem: &str| {
+            let der = CertificateRevocationListDer::from_pem_slice(pem.as_bytes()).ok()?;
+            Some(parse_x509_crl(&der).ok()?.1.issuer().to_string())
+        };
+        let text = read_file(&self.folder.join(Tls::REVOKED)).unwrap_or_default();
+        text.split_inclusive(END_OF_LIST)
+            .filter(|pem| issuer(pem).is_some_and(|issuer| self.other_cas.contains(&issuer)))
+            .map(|pem| pem.trim_start().to_owned() + "\n")
+            .collect()
     }
 
     fn records(&self) -> Result<Vec<Record>, FileError> {
@@ -286,5 +309,37 @@ mod tests {
         replace(&path, &(earlier_list + &read_file(&path).unwrap())).unwrap();
         authority.revoke("thief").unwrap();
         assert_eq!(list_number_in(folder.path()), Some(millis(tomorrow) + 1));
+        std::fs::remove_file(path).unwrap();
+        authority.revoke("thief").unwrap();
+        assert_eq!(list_number_in(folder.path()), Some(millis(tomorrow) + 2));
+    }
+
+    /// Symptom: during a change of the CA, a revocation removed the list of the other CA. Running nodes refused the new
+    /// file, and a node that started with it accepted the certificates that the other CA had revoked.
+    #[test]
+    fn a_revocation_keeps_the_list_of_another_ca_as_long_as_that_is_trusted() {
+        let [own, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        for folder in [&own, &other] {
+            let authority = Authority::create(folder.path()).unwrap();
+            authority.issue("thief", &[], Duration::from_hours(1)).unwrap();
+        }
+        let read = |folder: &Path, name| read_file(&folder.join(name)).unwrap();
+        let (own_ca, other_list) = (read(own.path(), Tls::CA), read(other.path(), Tls::REVOKED));
+        for name in [Tls::CA, Tls::REVOKED] {
+            replace(
+                &own.path().join(name),
+                &(read(other.path(), name) + &read(own.path(), name)),
+            )
+            .unwrap();
+        }
+        let lists_after_revoke = || {
+            Authority::open(own.path()).unwrap().revoke("thief").unwrap();
+            let text = read(own.path(), Tls::REVOKED);
+            assert_eq!(text, read(&own.path().join("thief"), Tls::REVOKED));
+            (text.matches("BEGIN").count(), text.contains(&other_list))
+        };
+        assert_eq!([lists_after_revoke(), lists_after_revoke()], [(2, true); 2]);
+        replace(&own.path().join(Tls::CA), &own_ca).unwrap();
+        assert_eq!(lists_after_revoke(), (1, false));
     }
 }

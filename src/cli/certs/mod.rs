@@ -114,7 +114,14 @@ pub fn run(command: CertsCommand, node_name: &str) -> Result<Exit, Failure> {
             subject.name
         ),
         CertsCommand::Revoke { folder, name } => {
-            Authority::open(&folder)?.revoke(&name)?;
+            let authority = Authority::open(&folder)?;
+            authority.revoke(&name)?;
+            for other in authority.other_cas() {
+                note(format_args!(
+                    "WARNING: ca.crt also trusts {other}. A certificate that {name} has from that CA stays valid. Revoke it in the folder of \
+                     that CA too, and give the nodes a ca.crl with the newest list of each CA"
+                ));
+            }
             format!(
                 "Copy {}/ca.crl to the --tls-dir of each node. Until then, they still accept {name}.",
                 folder.display()
