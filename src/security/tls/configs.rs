@@ -91,7 +91,7 @@ impl Trust {
             ));
         }
         let verified = self.verify_server(chain).and_then(|()| self.verify_client(chain));
-        verified.map_err(|error| format!("other nodes refuse it: {}", explain(&error)))
+        verified.map_err(|error| format!("this node would refuse it from another node: {}", explain(&error)))
     }
 }
 
