@@ -6,7 +6,8 @@ use futures_util::future::join_all;
 use kapu::client::ClientError;
 use kapu::client::proxy::{LeaseId, Proxy, ProxyPermits};
 use kapu::clock::Clock as _;
-use kapu::types::{FencingToken, Identity, Info};
+use kapu::lock::Outcome;
+use kapu::types::{FencingToken, Identity, Info, Permits};
 use tokio::sync::{Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 
@@ -85,6 +86,31 @@ fn a_hold_of_a_delayed_request_is_freed() {
     setup.cluster.apply(&lost);
     assert!(setup.cluster.holder("a").is_some());
     assert_eq!(setup.token_after_a_minute(), None);
+}
+
+/// Symptom: the `Unlock` of a foreign hold was a success without an effect, unless that hold was the first of its lock.
+#[test]
+fn an_unlock_notices_each_foreign_hold_of_a_semaphore() {
+    let (mut executor, cluster, client) = setup();
+    let take = |name, by| {
+        let wanted = Acquire::new(
+            Resource::new(name).unwrap(),
+            owner(by),
+            60_000,
+            AcquisitionId::default(),
+        );
+        let permits = Permits(2);
+        match cluster.apply(&Acquire { permits, ..wanted }.into()) {
+            Outcome::Locked { fencing_token, .. } => fencing_token,
+            other => panic!("{other:?}"),
+        }
+    };
+    let tokens = [take("a", "first"), take("a", "second"), take("ab", "third")];
+    let proxy = proxy_of(client, 1);
+    let have_ended = executor.block_on(async move {
+        join_all(tokens.map(|token| proxy.unlock(LeaseId(1), Resource::new("a").unwrap(), token))).await
+    });
+    assert_eq!(have_ended, [Ok(false), Ok(false), Ok(true)]);
 }
 
 #[test]

@@ -50,9 +50,15 @@ impl Client {
     /// # Errors
     /// [`ClientError`] if there is no reply within the timeout.
     pub async fn holder(&self, name: &str) -> Result<Option<Holder>, ClientError> {
-        let resource = Resource::new(name)?;
+        let found = self.holder_and_count(&Resource::new(name)?).await?;
+        Ok(found.map(|(holder, _)| holder))
+    }
+
+    /// As [`Client::holder`], with the number of all holders.
+    pub(crate) async fn holder_and_count(&self, resource: &Resource) -> Result<Option<(Holder, u64)>, ClientError> {
+        let resource = resource.clone();
         match self.request(Request::Query(Query::Get { resource })).await? {
-            Outcome::Got { holder, .. } => Ok(Some(holder)),
+            Outcome::Got { holder, holders, .. } => Ok(Some((holder, holders))),
             Outcome::LockDoesNotExist => Ok(None),
             outcome => Err(ClientError::unexpected(&outcome)),
         }

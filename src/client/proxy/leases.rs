@@ -41,7 +41,7 @@ use tokio::sync::Semaphore;
 use super::Proxy;
 use crate::client::{ClientError, List};
 use crate::limits;
-use crate::lock::{Acquire, Command, HoldId, ListRange, Listed, Outcome, Request};
+use crate::lock::{Acquire, Command, HoldId, Holder, ListRange, Listed, Outcome, Request};
 use crate::types::{AcquisitionId, FencingToken, Info, Owner, PartitionId, Resource, check_ttl};
 use records::{Home, decode_link};
 
@@ -252,8 +252,7 @@ impl Proxy {
         Ok(token)
     }
 
-    /// Ends one hold of a lease, if it still exists. Returns false if `token` is that of the first holder of the lock,
-    /// and that is another owner.
+    /// Ends one hold of a lease, if it still exists. Returns false if the hold with `token` has another owner.
     pub async fn unlock(&self, id: LeaseId, resource: Resource, token: FencingToken) -> Result<bool, ClientError> {
         let unlock = Command::Unlock {
             owner: self.lock_owner(id, resource.partition(self.partitions)),
@@ -264,8 +263,29 @@ impl Proxy {
             return Ok(true);
         }
         // That is also the outcome if the hold has ended, and the lock has a new holder.
-        let holder = self.client.active_holder(resource.as_str()).await?;
-        Ok(holder.is_none_or(|holder| holder.fencing_token != token))
+        let holder = self.holder_with(&resource, token).await?;
+        Ok(holder.is_none_or(|holder| holder.is_lost))
+    }
+
+    /// The holder of `resource` that has `token`.
+    async fn holder_with(&self, resource: &Resource, token: FencingToken) -> Result<Option<Holder>, ClientError> {
+        match self.client.holder_and_count(resource).await? {
+            None => return Ok(None),
+            Some((only, 1)) => return Ok((only.fencing_token == token).then_some(only)),
+            Some(_) => {}
+        }
+        let range = ListRange {
+            prefix: resource.as_str().to_owned(),
+            ..ListRange::default()
+        };
+        let mut list = List::of_partitions(&self.client, [(resource.partition(self.partitions), range)].into());
+        // Longer names with this prefix come last.
+        while let Some(item) = list.next().await?.filter(|item| item.resource == *resource) {
+            if item.holder.fencing_token == token {
+                return Ok(Some(item.holder));
+            }
+        }
+        Ok(None)
     }
 
     /// Replaces the information of one hold of a lease. Returns false if the hold has ended.
