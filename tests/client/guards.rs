@@ -363,6 +363,7 @@ fn a_flush_shortens_the_pauses_of_an_unlock() {
     let hour = ms(3_600_000);
     assert_eq!(flush_after_long_outage(ms(0), hour, ms(10_000)), [0; 7]);
     assert_eq!(flush_after_long_outage(ms(21_000), hour, ms(30_000)), [0; 7]);
+    assert_eq!(flush_after_long_outage(ms(290_000), hour, ms(305_000)), [0; 7]);
 }
 
 #[test]

@@ -18,7 +18,7 @@ impl Client {
     ///
     /// It does not release a guard that still exists. It also waits for guards that are dropped during the call, so
     /// stop other tasks first. `Ok` means that the client has nothing more to send: it gives up an unlock when the
-    /// time of its lease is over, or if the cluster refuses it for good, for example without a permission.
+    /// time of its lease and its lock delay is over, or if the cluster refuses it for good, for example without a permission.
     ///
     /// ```no_run
     /// # async fn example(client: kapu::Client) -> Result<(), kapu::ClientError> {
@@ -33,10 +33,16 @@ impl Client {
     /// [`ClientError::Unknown`] if some unlocks are not finished within the timeout. They continue in the background.
     pub async fn flush(&self) -> Result<(), ClientError> {
         let (unlocks, timeout) = (&self.core.background_unlocks, self.timeout);
-        unlocks.send_replace(());
+        let keep_pauses_short = async {
+            loop {
+                unlocks.send_replace(());
+                self.env().clock.sleep(TIMEOUT_MAX).await;
+            }
+        };
         tokio::select! {
             biased;
             () = unlocks.closed() => Ok(()),
+            never = keep_pauses_short => never,
             () = self.env().clock.sleep(timeout) => Err(ClientError::Unknown {
                 last: format!(
                     "{} unlock(s) are still in progress after {timeout:?}; if the program ends now, these locks may stay held until their leases end",
