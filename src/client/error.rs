@@ -93,9 +93,9 @@ pub enum ClientError {
         /// Why the last indefinite attempt has no outcome.
         last: String,
     },
-    /// Indefinite: the lock was lost before the work was complete, and the work was cancelled. Only
+    /// Indefinite: the lock was lost before the work was complete. A part of the work, or all of it, has run. Only
     /// [`LockBuilder::with_lock`](super::LockBuilder::with_lock) returns this.
-    #[error("the lock was lost before the work was complete, and the work was cancelled")]
+    #[error("the lock was lost before the work was complete; a part of the work may have run without it")]
     LockLost,
 }
 

@@ -92,6 +92,17 @@ fn work_does_not_continue_after_the_machine_slept_past_the_lease() {
     assert_eq!(steps.count(), 5);
 }
 
+/// Symptom: work that blocked its thread until after the end of the lease was reported as a success.
+#[test]
+fn work_whose_last_step_outlasts_the_lease_has_lost_the_lock() {
+    for (blocks_ms, expected) in [(2_000, Ok(Some(()))), (3_000, Err(ClientError::LockLost))] {
+        let (mut executor, _, client) = setup();
+        let world = executor.world.clone();
+        let work = async move |_| world.suspend(ms(blocks_ms));
+        assert_eq!(executor.block_on(lock(&client).with_lock(work)), expected);
+    }
+}
+
 #[test]
 fn the_result_of_complete_work_is_returned_though_the_cluster_is_gone() {
     let (mut executor, cluster, client) = setup();
