@@ -12,7 +12,7 @@ use crate::cli::holder::{describe, describe_process, free, text_owner, withdraw}
 use crate::cli::lock::SharingArgs;
 use crate::cli::output::{Output, Report, add_field, note, printable};
 use crate::cli::signals::Signals;
-use crate::client::{Client, ClientError};
+use crate::client::{Client, ClientError, Unconfirmed};
 use crate::clock::{Clock as _, SystemClock, millis};
 use crate::lock::{Acquire, Command, HoldId, Holder, Outcome, Query, Request};
 use crate::types::{AcquisitionId, FencingToken, Info, InvalidInput, Owner, Resource};
@@ -144,16 +144,18 @@ pub async fn try_lock(args: TryLockArgs, client: &Client, output: Output) -> Res
     if matches!(answer, Err(ClientError::Unknown { .. })) {
         note(format_args!(
             "owner {owner} may hold {} for up to {:?}; check with `kapu get`",
-            args.name, args.ttl
+            args.name,
+            args.ttl.saturating_add(args.lock_delay)
         ));
     }
     let outcome = answer?;
     if outcome == Outcome::LockDoesNotExist && owner.session().is_some() {
         return Err(ClientError::NoSession(owner).into());
     }
+    let was_lost_at_once = matches!(outcome, Outcome::LockDoesNotExist | Outcome::InvalidOwner);
     let result = report(&args.name, Some(&owner), outcome, output);
-    if result.is_err() && is_new {
-        // Nobody knows the owner, so nobody could unlock the lock.
+    if is_new && (result.is_err() || was_lost_at_once) {
+        // Nobody knows the owner, so nobody could unlock the lock, or end its lock delay.
         free(client, &[args.name], &owner, hold).await;
     }
     result
@@ -173,7 +175,7 @@ async fn take(client: &Client, wanted: Acquire, place: AcquisitionId, wait: Dura
         acquisition: place,
         ..wanted
     };
-    let mut last = None;
+    let (mut last, mut unconfirmed) = (None, Unconfirmed::default());
     loop {
         let left = deadline.saturating_sub(SystemClock.now_with_suspend());
         if left.is_zero()
@@ -191,7 +193,7 @@ async fn take(client: &Client, wanted: Acquire, place: AcquisitionId, wait: Dura
                 outcome => outcome,
             };
         }
-        let outcome = client.request_in_line(&waiting, left).await;
+        let outcome = client.request_in_line(&waiting, left, &mut unconfirmed).await;
         match &outcome {
             Ok(Outcome::Waiting { .. }) => {}
             Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => SystemClock.sleep(BUSY_PAUSE.min(left)).await,

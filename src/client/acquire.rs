@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::ClientError;
-use super::client::line::WAIT_MAX;
+use super::client::line::{Unconfirmed, WAIT_MAX};
 use super::client::{Answer, Client};
 use super::guard::{Grant, HoldTime, LockGuard};
 use super::lease::Lease;
@@ -224,7 +224,7 @@ impl LockBuilder {
     /// [`LockBuilder::acquire`] and [`LockGuard::lost`] instead.
     ///
     /// Code that blocks its thread can stop the renewal, also in a runtime with several threads. Run it with
-    /// `tokio::task::spawn_blocking`. `Some` means that the work is complete, not that the lock was held to its end.
+    /// `tokio::task::spawn_blocking`.
     ///
     /// ```no_run
     /// # async fn example(client: kapu::Client) -> Result<(), kapu::ClientError> {
@@ -239,8 +239,9 @@ impl LockBuilder {
     /// ```
     ///
     /// # Errors
-    /// As [`LockBuilder::acquire`], and [`ClientError::LockLost`] if `work` was cancelled. The result of complete work
-    /// is always returned, also if the lock could not be released; it then ends with its lease.
+    /// As [`LockBuilder::acquire`], and [`ClientError::LockLost`] if the lock was lost before `work` was complete. If
+    /// that happened during its last step, all of `work` has run, and its result is dropped. A failed release is no
+    /// error; the lock then ends with its lease.
     pub async fn with_lock<T>(self, work: impl AsyncFnOnce(FencingToken) -> T) -> Result<Option<T>, ClientError> {
         let Some(guard) = self.acquire().await? else {
             return Ok(None);
@@ -261,7 +262,7 @@ impl LockBuilder {
     ///
     /// # Errors
     /// [`ClientError`]. With [`ClientError::Unknown`], an attempt may have taken effect; the lock is then freed in the
-    /// background, or at the latest when its lease ends.
+    /// background, or at the latest when its lease and its lock delay are over.
     pub async fn acquire(self) -> Result<Option<LockGuard>, ClientError> {
         let resource = Resource::new(&self.name)?;
         let ttl_ms = check_ttl(self.ttl)?;
@@ -289,6 +290,7 @@ impl LockBuilder {
             is_renewed: self.is_renewed,
             on_waiting: self.on_waiting,
             may_hold: false,
+            unconfirmed: Unconfirmed::default(),
         };
         let guard = acquisition.run_to_end(self.wait).await?;
         if let Some(guard) = &guard {
@@ -311,6 +313,7 @@ struct Acquisition {
     on_waiting: Option<OnWaiting>,
     /// An attempt was sent that may have taken effect, or may still do so.
     may_hold: bool,
+    unconfirmed: Unconfirmed,
 }
 
 impl Acquisition {
@@ -431,8 +434,11 @@ impl Acquisition {
     }
 
     async fn request_and_confirm(&mut self, wait: Duration, left: Duration) -> Result<Answer, ClientError> {
+        self.client
+            .free_unconfirmed(&self.wanted, &mut self.unconfirmed)
+            .await?;
         let answer = self.request(wait, left).await?;
-        self.client.confirm(&self.wanted, answer).await
+        self.client.confirm(&self.wanted, answer, &mut self.unconfirmed).await
     }
 
     /// One request, which may need several attempts, and may take `wait` if the lock is held. It ends soon after
@@ -462,8 +468,8 @@ impl Drop for Acquisition {
     fn drop(&mut self) {
         if self.may_hold {
             let unlock = self.unlock_command();
-            let lease = Duration::from_millis(self.wanted.ttl_ms);
-            self.client.finish_in_background(move || unlock.clone(), lease);
+            let time = Duration::from_millis(self.wanted.ttl_ms + u64::from(self.wanted.lock_delay_ms));
+            self.client.finish_in_background(move || unlock.clone(), time);
         }
     }
 }

@@ -7,7 +7,7 @@ use kapu::clock::Clock;
 use kapu::env::Spawn;
 use kapu::types::FencingToken;
 
-use super::cluster::Health;
+use super::cluster::{Faults, Health};
 use super::*;
 
 type Acquired = Result<Option<LockGuard>, ClientError>;
@@ -298,6 +298,50 @@ fn a_lock_with_a_delay_is_not_used_before_the_delay_applies() {
     let acquired = acquire(&mut executor, client.lock("a").lock_delay(ms(60_000)));
     assert!(cluster.holder("a").is_some());
     assert!(matches!(acquired, Err(ClientError::Unknown { .. })), "{acquired:?}");
+}
+
+/// Acquires a lock with a lease of 1 s and a delay of an hour. The first extend takes effect, but then the client gets
+/// no reply for `outage`. Returns the result, and whether the lock is closed two minutes after the guard was dropped.
+fn acquire_with_lost_confirmation(outage: Duration, wait: Duration) -> (Result<bool, ClientError>, bool) {
+    let (mut executor, cluster, client) = setup();
+    cluster.lock().latency = ms(10);
+    let (world, state) = (executor.world.clone(), cluster.clone());
+    let fault = async move {
+        let is_extend = |(_, request): &(_, Request)| matches!(request, Request::Command(Command::Extend { .. }));
+        while !state.lock().attempts.iter().any(is_extend) {
+            world.sleep(ms(1)).await;
+        }
+        state.lock().faults.reply_lost = 100;
+        world.sleep(ms(15)).await;
+        state.lock().faults.request_lost = 100;
+        world.sleep(outage).await;
+        state.lock().faults = Faults::default();
+    };
+    executor.world.spawn("fault", Box::pin(fault));
+    let lock = client.lock("a").ttl(ms(1_000)).lock_delay(ms(3_600_000)).wait(wait);
+    let acquired = acquire(&mut executor, lock).map(|guard| guard.is_some_and(|guard| guard.is_held()));
+    executor.run_for(ms(120_000));
+    (acquired, cluster.holder("a").is_some())
+}
+
+/// Symptom: the acquisition waited behind its own lost hold for the whole lock delay.
+#[test]
+fn an_acquisition_frees_a_hold_that_it_could_not_confirm() {
+    // The repeated extend is refused, or it times out.
+    for outage in [ms(1_500), ms(20_000)] {
+        let result = acquire_with_lost_confirmation(outage, ms(60_000));
+        assert_eq!(result, (Ok(true), false), "{outage:?}");
+    }
+}
+
+/// Symptom: the client gave up its unlock after the ttl, and the lock stayed closed although no work had begun.
+#[test]
+fn the_unlock_of_a_failed_acquisition_continues_during_the_lock_delay() {
+    let result = acquire_with_lost_confirmation(ms(20_000), Duration::ZERO);
+    assert!(
+        matches!(result, (Err(ClientError::Unknown { .. }), false)),
+        "{result:?}"
+    );
 }
 
 #[test]

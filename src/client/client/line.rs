@@ -6,6 +6,7 @@ use super::{Answer, Client};
 use crate::client::ClientError;
 use crate::limits::WAITER_TTL_MS_MAX;
 use crate::lock::{Acquire, Command, HoldId, Outcome, Request};
+use crate::types::FencingToken;
 use crate::wire::timeout_for_wait;
 
 /// The minimum timeout of a request that waits, also if the lease is shorter.
@@ -14,7 +15,30 @@ const WAIT_MIN: Duration = Duration::from_millis(100);
 /// third more than this time. The time is random, so that the waiters of a lock do not ask at the same moment.
 pub(in crate::client) const WAIT_MAX: Duration = Duration::from_secs(4);
 
+/// The last grant of an acquisition, if it has a lock delay and [`Client::confirm`] has failed. The extend may have
+/// taken effect all the same. If the lease then ends, the lock stays closed, also for this acquisition.
+#[derive(Default)]
+pub(crate) struct Unconfirmed(Option<FencingToken>);
+
 impl Client {
+    /// Frees the hold, if there is one. Call it before the next request of the acquisition.
+    pub(in crate::client) async fn free_unconfirmed(
+        &self,
+        wanted: &Acquire,
+        unconfirmed: &mut Unconfirmed,
+    ) -> Result<(), ClientError> {
+        if let Some(token) = unconfirmed.0 {
+            let unlock = Command::Unlock {
+                resource: wanted.resource.clone(),
+                owner: wanted.owner.clone(),
+                hold: HoldId::Token(token),
+            };
+            self.perform(&Request::Command(unlock), self.timeout()).await?;
+            unconfirmed.0 = None;
+        }
+        Ok(())
+    }
+
     /// Requests a lock, and waits in its line for about `wait`. To keep the place, the caller must repeat this before
     /// the ttl is over. The attempts end soon after `left`. A grant needs [`Client::confirm`].
     pub(in crate::client) async fn perform_in_line(
@@ -34,7 +58,12 @@ impl Client {
     /// Extends a new hold if it has only the short lease of a waiter, or if it has a lock delay, which applies from the
     /// first extend on. Returns the grant with the new lease, or the refusal of the extend. Returns any other
     /// answer unchanged.
-    pub(in crate::client) async fn confirm(&self, wanted: &Acquire, answer: Answer) -> Result<Answer, ClientError> {
+    pub(in crate::client) async fn confirm(
+        &self,
+        wanted: &Acquire,
+        answer: Answer,
+        unconfirmed: &mut Unconfirmed,
+    ) -> Result<Answer, ClientError> {
         let Outcome::Locked {
             fencing_token,
             expires_in_ms,
@@ -54,8 +83,10 @@ impl Client {
             hold: HoldId::Token(fencing_token),
             is_final: false,
         });
+        unconfirmed.0 = (wanted.lock_delay_ms > 0).then_some(fencing_token);
         let mut answer = self.perform(&extend, self.timeout()).await?;
         if let Outcome::Extended { expires_in_ms, .. } = answer.outcome {
+            unconfirmed.0 = None;
             answer.outcome = Outcome::Locked {
                 fencing_token,
                 expires_in_ms,
@@ -69,23 +100,30 @@ impl Client {
     #[cfg(feature = "cli")]
     pub(crate) async fn request_at_once(&self, wanted: &Acquire) -> Result<Outcome, ClientError> {
         let answer = self.perform(&wanted.clone().into(), self.timeout()).await?;
-        self.confirm_for_user(wanted, answer).await
-    }
-
-    /// After a failed extend, the lock is held all the same, so the error must not be a definite one.
-    #[cfg(feature = "cli")]
-    async fn confirm_for_user(&self, wanted: &Acquire, answer: Answer) -> Result<Outcome, ClientError> {
-        let unknown = |error| ClientError::Unknown {
-            last: format!("the lock was granted, but its first extend failed: {error}"),
-        };
-        Ok(self.confirm(wanted, answer).await.map_err(unknown)?.outcome)
+        let confirmed = self.confirm(wanted, answer, &mut Unconfirmed::default()).await;
+        Ok(confirmed.map_err(may_be_held)?.outcome)
     }
 
     /// Waits in the line for at most a few seconds, and confirms a grant. Another node is asked if one hangs.
     #[cfg(feature = "cli")]
-    pub(crate) async fn request_in_line(&self, wanted: &Acquire, wait: Duration) -> Result<Outcome, ClientError> {
+    pub(crate) async fn request_in_line(
+        &self,
+        wanted: &Acquire,
+        wait: Duration,
+        unconfirmed: &mut Unconfirmed,
+    ) -> Result<Outcome, ClientError> {
+        self.free_unconfirmed(wanted, unconfirmed).await.map_err(may_be_held)?;
         let attempt = wait.min(WAIT_MAX);
         let answer = self.perform_in_line(wanted.clone(), attempt, wait).await?;
-        self.confirm_for_user(wanted, answer).await
+        let confirmed = self.confirm(wanted, answer, unconfirmed).await;
+        Ok(confirmed.map_err(may_be_held)?.outcome)
+    }
+}
+
+/// After a failed extend, the lock is held all the same, so the error must not be a definite one.
+#[cfg(feature = "cli")]
+fn may_be_held(error: ClientError) -> ClientError {
+    ClientError::Unknown {
+        last: format!("the lock was granted, but its first extend failed: {error}"),
     }
 }
