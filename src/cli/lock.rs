@@ -149,11 +149,16 @@ fn refused(args: &LockArgs, error: ClientError) -> Failure {
         // A limit of the cluster is reached, so the command does not get the lock.
         ClientError::Full(full) => Failure::new(Exit::NotHad, full),
         ClientError::Unknown { .. } => {
-            let (names, ttl) = (args.names(), args.ttl);
+            let (names, time) = (args.names(), args.ttl.saturating_add(args.work.lock_delay));
+            let flag = if args.work.lock_delay.is_zero() {
+                ""
+            } else {
+                " --skip-delay"
+            };
             Failure {
                 message: format!(
-                    "{error}. So {names} may stay locked for up to {ttl:?} although the command has not run: see `kapu get`, and free it with \
-                     `kapu force-release`"
+                    "{error}. So {names} may stay locked for up to {time:?} although the command has not run: see `kapu get`, and free it with \
+                     `kapu force-release{flag}`"
                 ),
                 ..error.into()
             }
@@ -165,8 +170,9 @@ fn refused(args: &LockArgs, error: ClientError) -> Failure {
 async fn not_had(args: &LockArgs, client: &Client) -> Failure {
     let client = client.with_timeout(WITHDRAW_MAX);
     let get = async |name: &Resource| {
-        let holder = match client.holder(name.as_str()).await {
-            Ok(holder) => describe(&holder?),
+        let holder = match client.holder_and_count(name).await.transpose()? {
+            Ok((holder, 1)) => describe(&holder),
+            Ok((first, count)) => format!("it has {count} holders, which `kapu list` shows; {}", describe(&first)),
             Err(error) => format!("cannot ask who holds it: {error}"),
         };
         Some(match args.names.len() {

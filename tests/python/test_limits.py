@@ -29,6 +29,7 @@ def test_permits(node):
     kapu("lock", "a", *flags, "--permits", 2, "--", "true")
     for _ in range(3):
         kapu("try-lock", "a", *flags, "--shared")
+    assert "it has 3 holders" in kapu("lock", "a", *flags, "--wait", "0s", "--", "true", code=75)
 
 
 def test_information(node):
