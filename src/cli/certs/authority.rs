@@ -1,6 +1,6 @@
 //! A small certificate authority in a folder, with keys of ECDSA P-256.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -43,6 +43,7 @@ struct Record {
 pub struct Authority {
     folder: PathBuf,
     issuer: Issuer<'static, KeyPair>,
+    name: String,
     /// The names of the other CAs in `ca.crt`. There is one while a CA is replaced.
     other_cas: BTreeSet<String>,
     /// Other commands wait until this one has changed the records.
@@ -99,6 +100,7 @@ impl Authority {
         Ok(Self {
             folder: folder.to_owned(),
             issuer: Issuer::from_ca_cert_der(own, key).map_err(at(&ca_path))?,
+            name: subject(own).unwrap_or_default(),
             other_cas: others.iter().filter_map(subject).collect(),
             _lock: lock,
         })
@@ -179,21 +181,17 @@ impl Authority {
 
     /// Also writes the list to the folders of all certificates, so that a later copy of one has no old list.
     fn publish_revoked(&self, records: &[Record], now: Duration) -> Result<(), Failure> {
-        let (epoch, mut revoked_certs) = (date_time_ymd(1970, 1, 1), Vec::new());
-        for record in records {
-            let Some(seconds) = record.revoked_at else { continue };
-            revoked_certs.push(RevokedCertParams {
-                serial_number: hex::decode(&record.serial)
-                    .map_err(at(&self.folder.join(RECORDS)))?
-                    .into(),
-                revocation_time: epoch + Duration::from_secs(seconds).min(now),
-                reason_code: None,
-                invalidity_date: None,
-            });
-        }
         let of_records = records.iter().map(|record| self.folder.join(&record.name));
         let mut folders = BTreeSet::from_iter(of_records.filter(|folder| folder.is_dir()));
         folders.insert(self.folder.clone());
+        let epoch = date_time_ymd(1970, 1, 1);
+        let revoked = self.revoked(records, &folders)?.into_iter();
+        let revoked_certs = Vec::from_iter(revoked.map(|(serial, seconds)| RevokedCertParams {
+            serial_number: serial.into(),
+            revocation_time: epoch + Duration::from_secs(seconds).min(now),
+            reason_code: None,
+            invalidity_date: None,
+        }));
         // Nodes refuse a list with a lower number, and the last list may come from a clock that was ahead.
         let last = folders.iter().filter_map(|folder| list_number_in(folder)).max();
         let number = last.map_or(0, |last| last.saturating_add(1));
@@ -210,6 +208,37 @@ impl Authority {
             replace(&folder.join(Tls::REVOKED), &lists)?;
         }
         Ok(())
+    }
+
+    /// The serial numbers that the records or the lists in `folders` revoke, each with its time in seconds.
+    fn revoked(&self, records: &[Record], folders: &BTreeSet<PathBuf>) -> Result<BTreeMap<Vec<u8>, u64>, FileError> {
+        let (path, mut revoked) = (self.folder.join(RECORDS), BTreeMap::new());
+        let without_zeros = |serial: &[u8]| Vec::from_iter(serial.iter().copied().skip_while(|&byte| byte == 0));
+        for record in records {
+            let Some(seconds) = record.revoked_at else { continue };
+            revoked.insert(without_zeros(&hex::decode(&record.serial).map_err(at(&path))?), seconds);
+        }
+        let in_records = revoked.len();
+        for der in folders.iter().flat_map(|folder| lists_in(folder)) {
+            let Ok((_, list)) = parse_x509_crl(&der) else { continue };
+            if list.issuer().to_string() == self.name {
+                for entry in list.iter_revoked_certificates() {
+                    let seconds = entry.revocation_date.timestamp().try_into().unwrap_or_default();
+                    revoked.entry(without_zeros(entry.raw_serial())).or_insert(seconds);
+                }
+            }
+        }
+        if revoked.len() > in_records {
+            note(format_args!(
+                "WARNING: {} seems to be an old copy: it lacks {} of the revocations in {}. These certificates stay revoked. But a \
+                 certificate that is newer than this copy cannot be revoked. Put the newest copy back, and run this \
+                 command again",
+                path.display(),
+                revoked.len() - in_records,
+                Tls::REVOKED
+            ));
+        }
+        Ok(revoked)
     }
 
     /// The part of `ca.crl` that the other CAs have signed. Without it, their revoked certificates would be valid again.
@@ -238,12 +267,16 @@ impl Authority {
     }
 }
 
-/// The highest number of the revocation lists in `folder`; while a CA is replaced, there are two. `None` if none can be
-/// read.
+/// The revocation lists in `folder` that can be read. While a CA is replaced, there are two.
+fn lists_in(folder: &Path) -> impl Iterator<Item = CertificateRevocationListDer<'static>> + use<> {
+    let lists = CertificateRevocationListDer::pem_file_iter(folder.join(Tls::REVOKED));
+    lists.into_iter().flatten().map_while(Result::ok)
+}
+
+/// The highest number of the revocation lists in `folder`.
 fn list_number_in(folder: &Path) -> Option<u64> {
-    let lists = CertificateRevocationListDer::pem_file_iter(folder.join(Tls::REVOKED)).ok()?;
     let number = |der: CertificateRevocationListDer<'_>| parse_x509_crl(&der).ok()?.1.crl_number()?.try_into().ok();
-    lists.map_while(Result::ok).filter_map(number).max()
+    lists_in(folder).filter_map(number).max()
 }
 
 /// The hosts of the certificate in `folder`; `None` if it has none, or cannot be read.
@@ -341,5 +374,23 @@ mod tests {
         assert_eq!([lists_after_revoke(), lists_after_revoke()], [(2, true); 2]);
         replace(&own.path().join(Tls::CA), &own_ca).unwrap();
         assert_eq!(lists_after_revoke(), (1, false));
+    }
+
+    /// Symptom: after an old copy of the records was put back, the next revocation made revoked certificates valid again.
+    #[test]
+    fn a_revocation_stays_although_the_records_have_lost_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let authority = Authority::create(folder.path()).unwrap();
+        for name in ["first", "second"] {
+            authority.issue(name, &[], Duration::from_hours(1)).unwrap();
+        }
+        let old_records = authority.records().unwrap();
+        authority.revoke("first").unwrap();
+        authority.save(&old_records).unwrap();
+        for _ in 0..2 {
+            authority.revoke("second").unwrap();
+            let der = CertificateRevocationListDer::from_pem_file(folder.path().join(Tls::REVOKED)).unwrap();
+            assert_eq!(parse_x509_crl(&der).unwrap().1.iter_revoked_certificates().count(), 2);
+        }
     }
 }
