@@ -10,7 +10,7 @@ mod search;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
-use std::io::{self, Write as _};
+use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::pin::pin;
@@ -53,15 +53,27 @@ const MAP_CHECK_EVERY: Duration = Duration::from_millis(10);
 /// The addresses to probe. If a rival was found at one: its IP addresses. A silent rival may return.
 type Addresses = BTreeMap<String, Option<SocketAddrs>>;
 
-fn remembered(data_dir: &Path) -> Addresses {
-    let text = fs::read_to_string(data_dir.join(OLD_NODES)).unwrap_or_default();
+fn remembered(data_dir: &Path) -> Result<Addresses, Failure> {
+    let path = data_dir.join(OLD_NODES);
+    let text = match fs::read_to_string(&path) {
+        Ok(text) => text,
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => String::new(),
+        Err(error) => {
+            let message = format!(
+                "cannot read {}: {error}. Without it, kapu cannot look for a second cluster. Check its owner and its text, one \
+                 address in each line. Delete it only if no node of the old cluster can ever run again",
+                path.display()
+            );
+            return Err(Failure::new(Exit::NeedsOperator, message));
+        }
+    };
     let read = |line: &str| {
         let mut words = line.split_whitespace();
         let address = words.next()?.to_owned();
         let sockets = words.filter_map(|word| word.parse().ok()).collect();
         Some((address, line.ends_with(FOUND).then_some(sockets)))
     };
-    text.lines().filter_map(read).collect()
+    Ok(text.lines().filter_map(read).collect())
 }
 
 fn store(data_dir: &Path, addresses: &Addresses) -> io::Result<()> {
@@ -100,7 +112,7 @@ pub async fn check_before_listening(
     config: &ServeConfig,
     credentials: &Credentials,
 ) -> Result<(), Failure> {
-    let mut known = remembered(&config.data_dir);
+    let mut known = remembered(&config.data_dir)?;
     // The start itself reports an interrupted recovery, and a data directory that it cannot read.
     if known.is_empty() || storage::is_recovering(env) != Ok(false) {
         return Ok(());
@@ -187,7 +199,15 @@ async fn search(
     while Some(node.map().cluster) != node.cluster() {
         clock.sleep(MAP_CHECK_EVERY).await;
     }
-    let mut search = Search::new(remembered(data_dir), own_addresses(node.config()));
+    let addresses = match remembered(data_dir) {
+        // Clients may hold locks here. The caller repeats the search.
+        Err(failure) if !is_start => {
+            tracing::error!("{}", failure.message);
+            return Ok(());
+        }
+        addresses => addresses?,
+    };
+    let mut search = Search::new(addresses, own_addresses(node.config()));
     let start_ends = clock.now() + if is_start { START_PERIOD } else { Duration::ZERO };
     let is_alone = || node.map().nodes.len() <= 1;
     let is_paused = || node.status().pause_seconds() > 0;
@@ -331,7 +351,7 @@ mod tests {
         }
         assert_eq!((&addresses["a:1"], &addresses["b:1"]), (&None, &Some(sockets(1..3))));
         assert_eq!(addresses["c:1"].iter().flatten().count(), limits::NAME_ADDRESSES_MAX);
-        assert_eq!(remembered(directory.path()), addresses);
+        assert_eq!(remembered(directory.path()).unwrap(), addresses);
         let metadata = fs::metadata(directory.path().join(OLD_NODES)).unwrap();
         assert_eq!(metadata.permissions().mode() & 0o777, 0o644);
     }

@@ -104,6 +104,18 @@ def test_a_rival_is_found_at_the_ip_address_that_its_name_had_before(tmp_path):
             node.logs(f"no second cluster is found at {moved} any more")
 
 
+def test_a_node_does_not_start_if_it_cannot_read_the_old_addresses(tmp_path):
+    """Symptom: it did not look for the old cluster, and both granted the same lock."""
+    with Cluster(tmp_path, []) as cluster:
+        node, file = back_up_and_lose_the_disk(cluster)
+        kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "1")
+        with (tmp_path / "1/old-nodes").open("ab") as addresses:
+            addresses.write(b"\xff")
+        node.start()
+        assert node.process.wait(TIMEOUT) == 78
+        assert "cannot look for a second cluster" in node.log.read_text()
+
+
 def test_a_restored_node_ends_beside_a_node_with_other_certificates(tmp_path):
     with Cluster(tmp_path, []) as cluster:
         node, file = back_up_and_lose_the_disk(cluster)

@@ -42,15 +42,15 @@ impl OldCluster<'_> {
     }
 
     /// The client addresses, and the peer address of each node that has no client address of its own.
-    fn addresses(&self) -> BTreeSet<String> {
+    fn addresses(&self) -> Result<BTreeSet<String>, Failure> {
         // After a first recovery, only the file has the addresses of the lost nodes.
-        let mut addresses = BTreeSet::from_iter(remembered(self.data_dir).into_keys());
+        let mut addresses = BTreeSet::from_iter(remembered(self.data_dir)?.into_keys());
         for KnownAddresses { client, peer } in self.nodes.values() {
             let is_shared = self.members().filter(|node| node.client == *client).count() > 1;
             addresses.extend((!client.is_empty()).then(|| client.clone()));
             addresses.extend((client.is_empty() || is_shared).then(|| peer.clone()));
         }
-        addresses
+        Ok(addresses)
     }
 
     /// Checks that no rival runs at the addresses of its nodes.
@@ -63,7 +63,7 @@ impl OldCluster<'_> {
                 ));
             }
         }
-        let addresses = Vec::from_iter(self.addresses());
+        let addresses = Vec::from_iter(self.addresses()?);
         if addresses.is_empty() {
             return Ok(());
         }
@@ -187,7 +187,7 @@ impl OldCluster<'_> {
     /// Stores the addresses at which the new node looks for rivals. The data directory must exist.
     pub fn remember(&self) -> Result<(), Failure> {
         let data_dir = self.data_dir;
-        let addresses = self.addresses().into_iter().map(|address| (address, None)).collect();
+        let addresses = self.addresses()?.into_iter().map(|address| (address, None)).collect();
         store(data_dir, &addresses).map_err(|error| Failure::cannot_write(data_dir, &error))
     }
 }
