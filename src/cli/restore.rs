@@ -122,7 +122,7 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
         };
         let cluster = restore(&seams::node_env(GrpcNetwork::default(), data_dir)?, state).await;
         let cluster = cluster.map_err(failed_write)?;
-        marker::remove(data_dir).map_err(cannot_write)?;
+        marker::remove(data_dir).map_err(|error| failed_write(cannot_write(error).message))?;
         summary.restored = Some(NewCluster {
             cluster: name,
             cluster_id: cluster.to_string(),
