@@ -1,8 +1,11 @@
 //! A queue of lines with a thread that writes them, so that a slow reader or disk never stops a node.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use crate::cli::exit::Exit;
+use crate::env::THREAD_LIMIT_ADVICE;
 
 /// How long the program waits at its end for lines that are not written yet.
 const FLUSH_MAX: Duration = Duration::from_secs(1);
@@ -24,7 +27,8 @@ struct State {
 }
 
 impl Lines {
-    /// Starts the thread. `write` gets some lines, and the number of texts that were lost after them.
+    /// Starts the thread, or ends the process. `write` gets some lines, and the number of texts that were lost after
+    /// them.
     pub fn start(name: &str, bytes_max: usize, mut write: impl FnMut(&[u8], u64) + Send + 'static) -> Arc<Self> {
         let lines = Arc::new(Self {
             bytes_max,
@@ -39,7 +43,14 @@ impl Lines {
                     shared.write_next(&mut write);
                 }
             })
-            .expect("the system starts a thread");
+            .unwrap_or_else(|error| {
+                // A panic would wait forever for the queue of stderr, if that is this one.
+                let _ = writeln!(
+                    io::stderr(),
+                    "kapu: cannot start a thread: {error}. {THREAD_LIMIT_ADVICE}"
+                );
+                std::process::exit(Exit::No.code().into())
+            });
         lines
     }
 

@@ -116,6 +116,8 @@ fn build_runtime(threads: usize) -> Result<tokio::runtime::Runtime, Failure> {
         1 => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),
     };
+    // At the limit of threads, a DNS lookup panics unless the thread of an earlier one still exists.
+    builder.thread_keep_alive(Duration::MAX);
     let built = builder.worker_threads(threads).enable_all().build();
     built.map_err(|error| Failure::new(Exit::No, format_args!("cannot start a runtime: {error}")))
 }
@@ -160,18 +162,28 @@ async fn serve(config: ServeConfig, mut signals: Signals, with_parent: bool) -> 
     let rivals = rivals::watch(node.handle(), &config.data_dir, credentials.clone(), &warnings);
     // Fused, because it is polled again after the stop, also if it has completed here.
     let mut failed = pin!(node.failed().fuse());
+    let mut has_signal = false;
     let result = tokio::select! {
         biased;
         failure = &mut failed => ended(failure),
         failure = rivals => Err(failure),
         never = start::settle(&node, &config, &credentials) => match never {},
-        _ = signals.next() => Ok(Exit::Yes),
+        _ = signals.next() => {
+            has_signal = true;
+            Ok(Exit::Yes)
+        }
         () = parent_gone => Ok(Exit::Yes),
     };
     tracing::info!("this node is stopping");
+    let second_signal = async {
+        if !has_signal {
+            signals.next().await;
+        }
+        signals.next().await
+    };
     tokio::select! {
         biased;
-        _ = signals.next() => note("second signal: stopping immediately"),
+        _ = second_signal => note("second signal: stopping immediately"),
         () = SystemClock.sleep(STOP_MAX) => note(format_args!(
             "the stop took longer than {STOP_MAX:?}; exiting now. No acknowledged request is lost. Check whether the disk hangs (`dmesg`)"
         )),

@@ -1,0 +1,45 @@
+"""A node at the limit of threads that its system has set."""
+
+import os
+import shutil
+import subprocess
+
+import pytest
+
+from nodes import LONG_MS, TIMEOUT, Cluster, environment, poll
+
+pytestmark = pytest.mark.skipif(not shutil.which("prlimit") or not shutil.which("setpriv"), reason="needs util-linux")
+
+# The limit does not apply to root. The other user keeps the access to the files of root.
+NOBODY = ["setpriv", "--reuid=65534", "--inh-caps=+dac_override", "--ambient-caps=+dac_override"]
+AS_USER = NOBODY if os.geteuid() == 0 else []
+
+
+def test_a_backup_waits_for_a_thread_and_the_node_continues(tmp_path):
+    """Symptom: a backup, or a snapshot for a stopped node, ended one node after the other."""
+    cluster = Cluster(tmp_path, [], partitions=1)
+    node = cluster.nodes[0]
+    node.start(*AS_USER)
+    with cluster:
+        # Only a process with the same user ids may change the limits.
+        limit = [*AS_USER, "prlimit", f"--pid={node.process.pid}"]
+        before = subprocess.check_output([*limit, "--nproc", "--noheadings", "--output=SOFT"], text=True).strip()
+        subprocess.run([*limit, "--nproc=1:"], check=True)
+        command = [os.environ["KAPU_BINARY"], "backup", tmp_path / "backup", "--endpoints", node.address]
+        with subprocess.Popen(command, env=environment()) as backup:
+            poll(lambda: node.is_ready() and "cannot start the thread kapu-backup" in node.log.read_text())
+            assert node.post("/v1/lock", resource="a", owner="x", ttl_ms=LONG_MS).ok
+            subprocess.run([*limit, f"--nproc={before}:"], check=True)
+            assert backup.wait(TIMEOUT) == 0
+
+
+def test_a_node_without_any_thread_says_so_and_ends(tmp_path):
+    """Symptom: it hung without any output."""
+    cluster = Cluster(tmp_path, [])
+    node = cluster.nodes[0]
+    try:
+        node.start(*AS_USER, "prlimit", "--nproc=1")
+        assert node.process.wait(TIMEOUT) == 1
+        assert "Raise the limit of threads" in node.log.read_text()
+    finally:
+        cluster.kill()
