@@ -229,11 +229,7 @@ async fn prepare(
     };
     let (sender, written) = oneshot::channel();
     let done = Box::new(move || sender.send(()).unwrap_or_default());
-    opened.log.write(vec![LogWrite {
-        partition,
-        persist,
-        done,
-    }]);
+    opened.log.write(vec![LogWrite { partition, persist }], done);
     // If the write fails, the store calls the failure handler and drops the completion.
     drop(written.await);
     Ok(())

@@ -119,9 +119,5 @@ fn write(opened: &Opened, partition: PartitionId, mark: StateMark, rows: Vec<(By
         reset: Some(at),
         entries: Vec::new(),
     };
-    opened.log.write(vec![LogWrite {
-        partition,
-        persist,
-        done: done(),
-    }]);
+    opened.log.write(vec![LogWrite { partition, persist }], done());
 }

@@ -45,12 +45,7 @@ impl LoopWrites {
     pub fn add(&mut self, slot: usize, partition: PartitionId, writes: impl IntoIterator<Item = Persist>) {
         for persist in writes {
             self.ids.push((slot, persist.id));
-            self.writes.push(LogWrite {
-                partition,
-                persist,
-                // `EventLoop::write` sets the completion of the last write, which reports all of them.
-                done: Box::new(|| ()),
-            });
+            self.writes.push(LogWrite { partition, persist });
         }
     }
 }
@@ -198,12 +193,13 @@ impl EventLoop {
         }
     }
 
-    /// Starts the writes. They complete in order, so the last one reports them all, with one letter.
-    fn write(&self, LoopWrites { mut writes, ids }: LoopWrites) {
-        let Some(last) = writes.last_mut() else { return };
-        let sender = self.inbox.sender();
-        last.done = self.timed(move |took| sender.persisted(ids, took));
-        self.shared.log.write(writes);
+    /// Starts the writes. One letter reports them all.
+    fn write(&self, LoopWrites { writes, ids }: LoopWrites) {
+        if !writes.is_empty() {
+            let sender = self.inbox.sender();
+            let done = self.timed(move |took| sender.persisted(ids, took));
+            self.shared.log.write(writes, done);
+        }
     }
 
     /// Passes the time from now until the completion to `done`, and adds it to the metrics.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use rand::RngExt as _;
 
 use super::read::{Budget, missing};
-use super::{Identity, LogStore, LogWrite, Opened, Origin, Recovered, StorageError, lock};
+use super::{Completion, Identity, LogStore, LogWrite, Opened, Origin, Recovered, StorageError, lock};
 use super::{InstallWrite, Loaded, StageWrite, StateMark, StateSnapshot, StateStore, StateWrite, VisitRow};
 use crate::env::Env;
 use crate::machine::Row;
@@ -134,24 +134,17 @@ impl LogStore for MemoryLog {
         Ok(partitions.get(&partition).map(found).unwrap_or_default())
     }
 
-    fn write(&self, writes: Vec<LogWrite>) {
-        for write in writes {
-            let LogWrite {
-                partition,
-                persist,
-                done,
-            } = write;
-            {
-                let mut partitions = lock(&self.partitions);
-                let log = partitions.entry(partition).or_default();
-                log.hard_state = persist.hard_state.unwrap_or(log.hard_state);
-                if let Some(base) = persist.reset {
-                    log.reset(base);
-                }
-                log.append(persist.entries);
+    fn write(&self, writes: Vec<LogWrite>, done: Completion) {
+        for LogWrite { partition, persist } in writes {
+            let mut partitions = lock(&self.partitions);
+            let log = partitions.entry(partition).or_default();
+            log.hard_state = persist.hard_state.unwrap_or(log.hard_state);
+            if let Some(base) = persist.reset {
+                log.reset(base);
             }
-            done();
+            log.append(persist.entries);
         }
+        done();
     }
 
     fn read(

@@ -113,14 +113,11 @@ pub struct LogWrite {
     pub partition: PartitionId,
     /// The data to write.
     pub persist: Persist,
-    /// Called when the write is durable.
-    pub done: Completion,
 }
 
 /// The logs of all partitions of a node.
 ///
-/// - Writes complete in the order in which they were made, also those of different partitions in one call. A node
-///   takes the completion of the last write of a call as proof that all of them are durable.
+/// - Calls of [`LogStore::write`] complete in the order in which they were made.
 /// - A read sees all completed writes, and may see later ones.
 /// - A write that cannot follow the earlier ones is a bug of the caller. The store refuses it with an error or a panic.
 pub trait LogStore: Send + Sync {
@@ -129,8 +126,9 @@ pub trait LogStore: Send + Sync {
     /// # Errors
     /// If it cannot be read.
     fn recover(&self, partition: PartitionId) -> Result<Recovered, StorageError>;
-    /// Makes each of these writes: the term and the vote, then a reset, then entries, atomically. Never blocks.
-    fn write(&self, writes: Vec<LogWrite>);
+    /// Stores the writes in order, and calls `done` when all of them are durable. Each write is atomic: its term and
+    /// vote, then its reset, then its entries. Never blocks.
+    fn write(&self, writes: Vec<LogWrite>, done: Completion);
     /// The entries from `first` to `last`, both included, limited to `bytes_max` bytes of payload but with at least one
     /// entry. It may block, and may run at the same time as any other call.
     ///

@@ -7,8 +7,8 @@ use kapu::env::Env;
 use kapu::node::NodeBuilder;
 use kapu::raft::{Entry, Position};
 use kapu::storage::{
-    InstallWrite, Loaded, LogStore, LogWrite, Opened, Recovered, StageWrite, StateMark, StateSnapshot, StateStore,
-    StateWrite, StorageError, VisitRow, memory,
+    Completion, InstallWrite, Loaded, LogStore, LogWrite, Opened, Recovered, StageWrite, StateMark, StateSnapshot,
+    StateStore, StateWrite, StorageError, VisitRow, memory,
 };
 use kapu::types::{Index, PartitionId};
 
@@ -54,11 +54,11 @@ impl LogStore for Hooked {
         self.log.recover(partition)
     }
 
-    fn write(&self, writes: Vec<LogWrite>) {
+    fn write(&self, writes: Vec<LogWrite>, done: Completion) {
         if let Hook::Write(before) = &self.hook {
             before(&writes);
         }
-        self.log.write(writes);
+        self.log.write(writes, done);
     }
 
     fn read(&self, partition: PartitionId, first: Index, last: Index, max: usize) -> Result<Vec<Entry>, StorageError> {

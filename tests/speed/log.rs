@@ -1,7 +1,7 @@
 //! Measures the log engines with the same load: `cargo bench --bench log [SECONDS] [ROUNDS]`.
 //!
-//! Each partition always has one write of one entry in progress, and compacts its log now and then. All writes that
-//! arrive during a sync are in the next group commit. Each round runs all engines in turn, so that other processes on
+//! Each group commit has one entry of each partition, and the partitions compact their logs now and then. The next
+//! commit begins when it is durable. Each round runs all engines in turn, so that other processes on
 //! the machine affect all of them. The result is the median of all rounds. There are no limits: a slow machine is not a
 //! failure.
 
@@ -89,49 +89,37 @@ fn run(engine: LogEngine, partitions: u32, seconds: Duration) -> Report {
     let opened = open(directory.path(), engine, partitions);
     let (done, finished) = mpsc::channel();
     let (clock, mut times) = (SystemClock, Vec::new());
-    let mut next = vec![(Index(1), clock.now()); partitions as usize];
-    let mut ready: Vec<u32> = (0..partitions).collect();
+    let mut index = Index(1);
     let (started, cpu, written) = (clock.now(), cpu_micros(), disk_bytes());
     let first_commit = opened.last_commit.get();
     while clock.now().saturating_sub(started) < seconds {
-        let now = clock.now();
-        let write = |partition: u32| {
-            let (index, begun) = &mut next[partition as usize];
-            let write = append(partition, *index, done.clone());
-            if index.0.is_multiple_of(KEPT) {
-                let through = Position {
-                    term: Term(1),
-                    index: Index(index.0 - 1),
-                };
-                opened.log.compact(PartitionId(partition), through);
-            }
-            (*index, *begun) = (index.next(), now);
-            write
-        };
-        opened.log.write(ready.drain(..).map(write).collect());
-        ready.push(finished.recv().expect("a write completes"));
-        ready.extend(finished.try_iter());
-        let now = clock.now();
-        times.extend(
-            ready
-                .iter()
-                .map(|partition| now.saturating_sub(next[*partition as usize].1)),
-        );
+        let (begun, done) = (clock.now(), done.clone());
+        let writes = (0..partitions).map(|partition| append(partition, index)).collect();
+        let done = Box::new(move || done.send(()).expect("the loop waits"));
+        opened.log.write(writes, done);
+        if index.0.is_multiple_of(KEPT) {
+            let (term, index) = (Term(1), index.prev());
+            (0..partitions).for_each(|partition| opened.log.compact(PartitionId(partition), Position { term, index }));
+        }
+        finished.recv().expect("a write completes");
+        times.push(clock.now().saturating_sub(begun));
+        index = index.next();
     }
+    let writes = times.len() as f64 * f64::from(partitions);
     let took = clock.now().saturating_sub(started).as_secs_f64();
     let commits = (opened.last_commit.get() - first_commit) as f64;
     times.sort_unstable();
     let percentile = |part: usize| times[times.len() * part / 100].as_secs_f64() * 1e6;
     Report {
-        writes_per_s: times.len() as f64 / took,
+        writes_per_s: writes / took,
         commits_per_s: commits / took,
         micros: [percentile(50), percentile(99)],
         cpu_micros_per_commit: (cpu_micros() - cpu) / commits,
-        disk_bytes_per_write: (disk_bytes() - written) / times.len() as f64,
+        disk_bytes_per_write: (disk_bytes() - written) / writes,
     }
 }
 
-fn append(partition: u32, index: Index, done: mpsc::Sender<u32>) -> LogWrite {
+fn append(partition: u32, index: Index) -> LogWrite {
     LogWrite {
         partition: PartitionId(partition),
         persist: Persist {
@@ -144,10 +132,6 @@ fn append(partition: u32, index: Index, done: mpsc::Sender<u32>) -> LogWrite {
                 payload: Bytes::from_static(&[7; ENTRY_BYTES]),
             }],
         },
-        // The run may be over.
-        done: Box::new(move || {
-            let _ = done.send(partition);
-        }),
     }
 }
 

@@ -3,7 +3,6 @@
 //! The file stays small, idle partitions do not prevent collection, and live entries are kept.
 
 use std::path::Path;
-use std::sync::mpsc;
 
 use kapu::raft::{Entry, HardState};
 use kapu::storage::file::FileDisk;
@@ -13,7 +12,8 @@ use redb::ReadableTableMetadata as _;
 
 use crate::disk::DiskState;
 use crate::support::{
-    at, entry, env_with_threads, hard_state, identity, log_reset, log_write, no_failure, runtime, small_options,
+    at, complete, entry, env_with_threads, hard_state, identity, log_reset, log_write, no_failure, runtime,
+    small_options,
 };
 
 const FIRST_BLOB: redb::TableDefinition<(), (u64, u64, u64)> = redb::TableDefinition::new("first_blob");
@@ -40,11 +40,7 @@ fn close(opened: Opened) -> u64 {
 
 /// Writes one group commit with a single write.
 fn commit(log: &dyn LogStore, partition: u32, hard_state: Option<HardState>, entries: Vec<Entry>) {
-    let (done, finished) = mpsc::channel();
-    log.write(vec![log_write(partition, hard_state, entries, move || {
-        done.send(()).unwrap()
-    })]);
-    finished.recv().unwrap();
+    assert!(complete(log, log_write(partition, hard_state, entries)));
 }
 
 /// Number of blobs up to `last`, and of rows in `rewrite`, in a closed directory.
@@ -189,12 +185,8 @@ fn one_step(log: &dyn LogStore, next: u64) -> u64 {
 fn a_log_that_was_replaced_before_a_restart_outlives_its_blob() {
     let directory = tempfile::tempdir().unwrap();
     let opened = open(directory.path());
-    let (done, finished) = mpsc::channel();
     let kept = vec![entry(4, 10, "kept")];
-    opened
-        .log
-        .write(vec![log_reset(0, at(4, 9), kept, move || done.send(()).unwrap())]);
-    finished.recv().unwrap();
+    assert!(complete(&*opened.log, log_reset(0, at(4, 9), kept)));
     close(opened);
     let opened = open(directory.path());
     one_step(&*opened.log, 1);
@@ -237,11 +229,7 @@ fn moved_entries_of_a_log_that_was_replaced_do_not_come_back() {
         (1..=20).map(|index| entry(1, index, "old")).collect(),
     );
     let next = one_step(&*opened.log, 1);
-    let (done, finished) = mpsc::channel();
-    opened.log.write(vec![log_reset(0, at(2, 10), Vec::new(), move || {
-        done.send(()).unwrap()
-    })]);
-    finished.recv().unwrap();
+    assert!(complete(&*opened.log, log_reset(0, at(2, 10), Vec::new())));
     close(opened);
     let opened = open(directory.path());
     let log = opened.log.recover(PartitionId(0)).unwrap().log;

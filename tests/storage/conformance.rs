@@ -10,10 +10,12 @@ use kapu::raft::{Entry, Position};
 use kapu::storage::conformance::{self, PARTITIONS};
 use kapu::storage::file::FileDisk;
 use kapu::storage::memory::{MemoryLog, MemoryState};
-use kapu::storage::{self, Fact, Identity, LogStore, LogWrite, Opened, Options, Purpose, Recovered, StorageError};
+use kapu::storage::{
+    self, Completion, Fact, Identity, LogStore, LogWrite, Opened, Options, Purpose, Recovered, StorageError,
+};
 use kapu::types::{Index, PartitionId};
 
-use crate::support::{entry, env_with_threads, identity, log_write, no_failure, runtime, small_options};
+use crate::support::{complete, entry, env_with_threads, identity, log_write, no_failure, runtime, small_options};
 
 #[test]
 fn the_log_in_memory_conforms() {
@@ -22,8 +24,8 @@ fn the_log_in_memory_conforms() {
 }
 
 enum Flaw {
-    /// It keeps the order of its calls, but sorts the writes of each call by their partitions.
-    SortsWrites,
+    /// It completes a call with several writes before it has stored the last one.
+    CompletesEarly,
     /// A compaction overtakes each read of another thread than this one, which then gets no entries and no error.
     HidesCompactions(ThreadId),
 }
@@ -38,11 +40,11 @@ impl LogStore for FlawedLog {
         self.log.recover(partition)
     }
 
-    fn write(&self, mut writes: Vec<LogWrite>) {
-        if matches!(self.flaw, Flaw::SortsWrites) {
-            writes.sort_by_key(|write| write.partition);
+    fn write(&self, mut writes: Vec<LogWrite>, done: Completion) {
+        if matches!(self.flaw, Flaw::CompletesEarly) && writes.len() > 1 {
+            writes.pop();
         }
-        self.log.write(writes);
+        self.log.write(writes, done);
     }
 
     fn read(&self, partition: PartitionId, first: Index, last: Index, max: usize) -> Result<Vec<Entry>, StorageError> {
@@ -71,9 +73,9 @@ fn check_log_with(flaw: Flaw) {
 
 /// With this store, a node would acknowledge entries that are not durable yet.
 #[test]
-#[should_panic(expected = "in the order in which they were given")]
-fn a_log_that_reorders_the_writes_of_one_call_does_not_conform() {
-    check_log_with(Flaw::SortsWrites);
+#[should_panic(expected = "a call has completed before all its writes")]
+fn a_log_that_completes_a_call_before_its_last_write_does_not_conform() {
+    check_log_with(Flaw::CompletesEarly);
 }
 
 #[test]
@@ -99,10 +101,20 @@ fn the_log_conforms_with_all_engines() {
 
 /// Writes one entry, and waits until it is durable.
 fn commit(opened: &Opened, index: u64, payload: &str) {
+    let write = log_write(0, None, vec![entry(1, index, payload)]);
+    assert!(complete(&*opened.log, write));
+}
+
+#[test]
+fn a_call_that_needs_two_group_commits_completes_after_the_second() {
+    let (mut files, payload) = (Files::new(), "x".repeat(kapu::limits::GROUP_COMMIT_BYTES_MAX / 16));
+    let opened = files.open();
     let (done, finished) = std::sync::mpsc::channel();
-    let write = log_write(0, None, vec![entry(1, index, payload)], move || done.send(()).unwrap());
-    opened.log.write(vec![write]);
-    finished.recv().unwrap();
+    let last_commit = Arc::clone(&opened.last_commit);
+    let writes = (1..=17).map(|index| log_write(0, None, vec![entry(1, index, &payload)]));
+    let done = Box::new(move || done.send(last_commit.get()).unwrap());
+    opened.log.write(writes.collect(), done);
+    assert_eq!(finished.recv(), Ok(2));
 }
 
 /// Symptom: after a clean stop, a single node accepted a copy of this file from the same run, and repeated tokens.
@@ -415,11 +427,7 @@ fn damage_gets_no_new_checksum() {
     let on_failure = Arc::new(move |error| *failure.lock().unwrap() = Some(error));
     let opened = storage::open_with(&env, &identity(PARTITIONS), on_failure, options).unwrap();
     let commit = |partition, index, payload: &str| {
-        let (done, finished) = std::sync::mpsc::channel();
-        let done = move || done.send(()).unwrap();
-        let write = log_write(partition, None, vec![entry(1, index, payload)], done);
-        opened.log.write(vec![write]);
-        finished.recv().is_ok()
+        complete(&*opened.log, log_write(partition, None, vec![entry(1, index, payload)]))
     };
     assert!(commit(0, 1, &"damage".repeat(10_000)));
     let file = FileDisk::new(files.directory.path()).open("blobs.sqlite-wal").unwrap();

@@ -75,12 +75,13 @@ impl Expectation {
             } => {
                 let place = self.log_ops.len();
                 let completed = Arc::clone(&self.log_completed);
-                let mut write = log_write(partition, hard_state, entries, move || {
+                let done = Box::new(move || {
                     let before = completed.swap(place, Ordering::SeqCst);
                     assert!(before < place, "write {place} completed after {before}");
                 });
+                let mut write = log_write(partition, hard_state, entries);
                 write.persist.reset = reset;
-                log.write(vec![write]);
+                log.write(vec![write], done);
             }
         }
     }

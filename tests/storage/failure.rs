@@ -38,11 +38,10 @@ fn a_failed_sync_is_fatal_and_never_tried_again() {
         let completed = Arc::new(Mutex::new(Vec::new()));
         let write = |index| {
             let completed = Arc::clone(&completed);
+            let done = Box::new(move || completed.lock().unwrap().push(index));
             opened
                 .log
-                .write(vec![log_write(0, None, vec![entry(1, index, "x")], move || {
-                    completed.lock().unwrap().push(index)
-                })]);
+                .write(vec![log_write(0, None, vec![entry(1, index, "x")])], done);
         };
         write(1);
         settle().await;
@@ -134,7 +133,7 @@ fn refused(give: impl FnOnce(&Opened, Completion)) -> String {
         let env = env_with_tasks(DiskState::default().boot(None));
         let opened = storage::open_with(&env, &identity(1), on_failure, small_options()).unwrap();
         let entries = (1..=5).map(|index| entry(1, index, "x")).collect();
-        opened.log.write(vec![log_write(0, None, entries, || ())]);
+        opened.log.write(vec![log_write(0, None, entries)], Box::new(|| ()));
         give(&opened, Box::new(|| panic!("it was completed")));
         settle().await;
         let heard = std::mem::take(&mut *heard.lock().unwrap());
@@ -151,34 +150,37 @@ fn panics(give: impl FnOnce()) {
 
 #[test]
 fn a_write_with_a_hole_is_refused_before_it_reaches_the_disk() {
-    let message = refused(|opened, done| opened.log.write(vec![log_write(0, None, vec![entry(1, 7, "x")], done)]));
+    let message = refused(|opened, done| opened.log.write(vec![log_write(0, None, vec![entry(1, 7, "x")])], done));
     let words = "entries from 7 do not follow the log, which goes from 0 to 5";
     assert!(message.contains(words), "{message}");
-    panics(|| MemoryLog::default().write(vec![log_write(0, None, vec![entry(1, 2, "x")], || ())]));
+    panics(|| MemoryLog::default().write(vec![log_write(0, None, vec![entry(1, 2, "x")])], Box::new(|| ())));
 }
 
 #[test]
 fn entries_that_do_not_follow_the_reset_of_their_write_are_refused() {
-    let write = |done: Completion| log_reset(0, at(2, 9), vec![entry(2, 6, "x")], done);
-    let message = refused(|opened, done| opened.log.write(vec![write(done)]));
+    let writes = || vec![log_reset(0, at(2, 9), vec![entry(2, 6, "x")])];
+    let message = refused(|opened, done| opened.log.write(writes(), done));
     let words = "entries from 6 do not follow the log, which goes from 9 to 9";
     assert!(message.contains(words), "{message}");
-    panics(|| MemoryLog::default().write(vec![write(Box::new(|| ()))]));
+    panics(|| MemoryLog::default().write(writes(), Box::new(|| ())));
 }
 
 #[test]
 fn a_reset_to_before_the_base_is_refused() {
     let message = refused(|opened, done| {
         opened.log.compact(PartitionId(0), at(1, 4));
-        opened.log.write(vec![log_reset(0, at(2, 4), Vec::new(), done)]);
+        opened.log.write(vec![log_reset(0, at(2, 4), Vec::new())], done);
     });
     let words = "a log that starts at 4 cannot be replaced by one that starts at 4";
     assert!(message.contains(words), "{message}");
     panics(|| {
         let log = MemoryLog::default();
-        log.write(vec![log_reset(0, at(1, 4), Vec::new(), || ())]);
-        log.write(vec![log_reset(0, at(1, 4), Vec::new(), || ())]);
-        log.write(vec![log_reset(0, at(2, 4), Vec::new(), || panic!("it was completed"))]);
+        log.write(vec![log_reset(0, at(1, 4), Vec::new())], Box::new(|| ()));
+        log.write(vec![log_reset(0, at(1, 4), Vec::new())], Box::new(|| ()));
+        log.write(
+            vec![log_reset(0, at(2, 4), Vec::new())],
+            Box::new(|| panic!("it was completed")),
+        );
     });
 }
 

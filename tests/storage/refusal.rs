@@ -15,7 +15,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::state_model::{MARKS, StateModel, StateOp};
-use crate::support::{at, entry, env_with_threads, hard_state, identity, log_write, membership, no_failure, runtime};
+use crate::support::{
+    at, complete, entry, env_with_threads, hard_state, identity, log_write, membership, no_failure, runtime,
+};
 
 const META: redb::TableDefinition<&str, &str> = redb::TableDefinition::new("meta");
 
@@ -52,14 +54,8 @@ fn written() -> tempfile::TempDir {
     let opened = open(directory.path(), &identity(2)).unwrap();
     found(&opened);
     for index in 1..=4 {
-        let (done, finished) = mpsc::channel();
         let entries = vec![entry(1, index, &"x".repeat(100))];
-        opened
-            .log
-            .write(vec![log_write(0, Some(hard_state(1, 2)), entries, move || {
-                done.send(()).unwrap()
-            })]);
-        finished.recv().unwrap();
+        assert!(complete(&*opened.log, log_write(0, Some(hard_state(1, 2)), entries)));
     }
     close(opened);
     directory

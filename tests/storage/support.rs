@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kapu::clock::{BoxFuture, SystemClock};
 use kapu::env::{Disk, Env, FrameHandler, FrameSink, Network, NetworkError, Spawn, TokioSpawn};
 use kapu::raft::{Entry, HardState, Membership, Persist, Position};
-use kapu::storage::{FailureHandler, Identity, LogWrite, Options, StorageError};
+use kapu::storage::{FailureHandler, Identity, LogStore, LogWrite, Options, StorageError};
 use kapu::types::{Index, NodeId, PartitionId, PersistId, Term};
 
 /// The storage does not use the network.
@@ -124,12 +124,7 @@ pub fn hard_state(term: u64, vote: u64) -> HardState {
 }
 
 /// A write to partition `partition`.
-pub fn log_write(
-    partition: u32,
-    hard_state: Option<HardState>,
-    entries: Vec<Entry>,
-    done: impl FnOnce() + Send + 'static,
-) -> LogWrite {
+pub fn log_write(partition: u32, hard_state: Option<HardState>, entries: Vec<Entry>) -> LogWrite {
     LogWrite {
         partition: PartitionId(partition),
         persist: Persist {
@@ -138,18 +133,20 @@ pub fn log_write(
             reset: None,
             entries,
         },
-        done: Box::new(done),
     }
 }
 
 /// A write that replaces the log of partition `partition` by one that starts after `position`.
-pub fn log_reset(
-    partition: u32,
-    position: Position,
-    entries: Vec<Entry>,
-    done: impl FnOnce() + Send + 'static,
-) -> LogWrite {
-    let mut write = log_write(partition, None, entries, done);
+pub fn log_reset(partition: u32, position: Position, entries: Vec<Entry>) -> LogWrite {
+    let mut write = log_write(partition, None, entries);
     write.persist.reset = Some(position);
     write
+}
+
+/// Makes a write, and waits for it. Returns whether it has completed.
+#[must_use]
+pub fn complete(log: &dyn LogStore, write: LogWrite) -> bool {
+    let (done, finished) = std::sync::mpsc::channel();
+    log.write(vec![write], Box::new(move || done.send(()).unwrap()));
+    finished.recv().is_ok()
 }

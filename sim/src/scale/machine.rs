@@ -137,11 +137,9 @@ impl LogStore for Log {
         self.entries.recover(partition)
     }
 
-    fn write(&self, mut writes: Vec<LogWrite>) {
-        for write in &mut writes {
-            drop(self.waiting.send(std::mem::replace(&mut write.done, Box::new(|| ()))));
-        }
-        self.entries.write(writes);
+    fn write(&self, writes: Vec<LogWrite>, done: Completion) {
+        self.entries.write(writes, Box::new(|| ()));
+        drop(self.waiting.send(done));
     }
 
     fn read(

@@ -15,7 +15,7 @@ type Rule = fn(&dyn LogStore, PartitionId, PartitionId);
 const RULES: [Rule; 13] = [
     an_empty_log_is_empty,
     writes_complete_in_order,
-    the_writes_of_one_call_complete_in_order,
+    a_call_completes_after_all_its_writes,
     entries_come_back_as_they_were_written,
     an_overwrite_replaces_the_suffix,
     reads_stop_at_the_limit_but_never_before_one_entry,
@@ -116,13 +116,7 @@ fn persist(entries: Vec<Entry>) -> Persist {
 }
 
 fn write(store: &dyn LogStore, partition: PartitionId, persist: Persist) {
-    wait_for(|done| {
-        store.write(vec![LogWrite {
-            partition,
-            persist,
-            done,
-        }])
-    });
+    wait_for(|done| store.write(vec![LogWrite { partition, persist }], done));
 }
 
 fn append(store: &dyn LogStore, partition: PartitionId, entries: Vec<Entry>) {
@@ -142,32 +136,33 @@ fn writes_complete_in_order(store: &dyn LogStore, p: PartitionId, q: PartitionId
     let mut completions = Completions::new();
     for index in 1..=25 {
         for partition in [p, q] {
-            store.write(vec![LogWrite {
-                partition,
-                persist: persist(vec![entry(1, index, "x")]),
-                done: completions.next(),
-            }]);
+            store.write(
+                vec![LogWrite {
+                    partition,
+                    persist: persist(vec![entry(1, index, "x")]),
+                }],
+                completions.next(),
+            );
         }
     }
     completions.wait();
     assert_eq!(recover(store, p).log.last, at(1, 25));
 }
 
-fn the_writes_of_one_call_complete_in_order(store: &dyn LogStore, p: PartitionId, q: PartitionId) {
-    let mut completions = Completions::new();
+fn a_call_completes_after_all_its_writes(store: &dyn LogStore, p: PartitionId, q: PartitionId) {
     let writes = (1..=25)
         .flat_map(|index| [(q, index), (p, index)])
         .map(|(partition, index)| LogWrite {
             partition,
             persist: persist(vec![entry(1, index, "x")]),
-            done: completions.next(),
         });
-    store.write(writes.collect());
-    completions.wait();
+    wait_for(|done| store.write(writes.collect(), done));
     assert_eq!(
         [p, q].map(|partition| recover(store, partition).log.last),
-        [at(1, 25); 2]
+        [at(1, 25); 2],
+        "a call has completed before all its writes"
     );
+    wait_for(|done| store.write(Vec::new(), done));
 }
 
 fn entries_come_back_as_they_were_written(store: &dyn LogStore, p: PartitionId, _: PartitionId) {
@@ -194,11 +189,13 @@ fn an_overwrite_replaces_the_suffix(store: &dyn LogStore, p: PartitionId, _: Par
     assert_eq!(recover(store, p).log.last, at(2, 2));
     let mut completions = Completions::new();
     for term in 3..=4 {
-        store.write(vec![LogWrite {
-            partition: p,
-            persist: persist(vec![entry(term, 3, "C"), entry(term, 4, "D")]),
-            done: completions.next(),
-        }]);
+        store.write(
+            vec![LogWrite {
+                partition: p,
+                persist: persist(vec![entry(term, 3, "C"), entry(term, 4, "D")]),
+            }],
+            completions.next(),
+        );
     }
     completions.wait();
     assert_eq!(read(store, p, 3, 4), [entry(4, 3, "C"), entry(4, 4, "D")]);
@@ -274,11 +271,7 @@ fn a_reset_goes_before_the_entries_of_its_write(store: &dyn LogStore, p: Partiti
         all,
         persist(vec![entry(3, 7, "newer")]),
     ] {
-        store.write(vec![LogWrite {
-            partition: p,
-            persist,
-            done: completions.next(),
-        }]);
+        store.write(vec![LogWrite { partition: p, persist }], completions.next());
     }
     completions.wait();
     let recovered = recover(store, p);

@@ -20,13 +20,13 @@ use crate::limits;
 use crate::raft::{Persist, Position};
 use crate::storage::panic_watch::PanicWatch;
 use crate::storage::redb::log_file::{LogFile, slot};
-use crate::storage::{FailureHandler, LogWrite, StorageError};
+use crate::storage::{Completion, FailureHandler, LogWrite, StorageError};
 use crate::types::{Index, PartitionId};
 
 /// A request of the log store to its committer.
 pub(super) enum Job {
     /// Make these writes durable.
-    Write(Vec<LogWrite>),
+    Write(Vec<LogWrite>, Completion),
     /// Remove the entries up to this position.
     Compact(PartitionId, Position),
 }
@@ -103,6 +103,8 @@ pub(super) struct Committer {
     encoder: Encoder,
     /// The writes of the next blob, each with the position of its entries.
     batch: Vec<(LogWrite, Span)>,
+    /// The completions of the jobs whose last write is in the batch.
+    completions: Vec<Completion>,
     /// A job from the queue that belongs to the next batch.
     held: Option<Job>,
     _closed: Arc<oneshot::Sender<()>>,
@@ -128,6 +130,7 @@ impl Committer {
             ends,
             encoder: Encoder::new(),
             batch: Vec::new(),
+            completions: Vec::new(),
             held: None,
             _closed: closed,
         }
@@ -144,6 +147,7 @@ impl Committer {
         if let Err(error) = self.commit_all().await {
             (self.on_failure)(error);
             self.batch.clear();
+            self.completions.clear();
             while self.queue.recv().await.is_some() {}
         } else if let Err(error) = self.file.record_stop() {
             tracing::warn!(%error, "cannot record the clean stop; no data is lost");
@@ -177,6 +181,7 @@ impl Committer {
         if !self.batch.is_empty() {
             self.commit().await?;
         }
+        self.completions.drain(..).for_each(|done| done());
         if self.collector.is_due() {
             self.disk.pace().await;
             self.collector.step(&self.file)?;
@@ -186,7 +191,7 @@ impl Committer {
 
     fn take(&mut self, job: Job) -> Result<(), StorageError> {
         match job {
-            Job::Write(writes) => self.take_writes(writes),
+            Job::Write(writes, done) => self.take_writes(writes, done),
             // The positions depend on writes that are not published yet, so commit those first.
             Job::Compact(partition, _) if self.batch.iter().any(|(write, _)| write.partition == partition) => {
                 self.held = Some(job);
@@ -197,20 +202,23 @@ impl Committer {
     }
 
     /// Adds writes to the batch until it is full.
-    fn take_writes(&mut self, writes: Vec<LogWrite>) -> Result<(), StorageError> {
+    fn take_writes(&mut self, writes: Vec<LogWrite>, done: Completion) -> Result<(), StorageError> {
         let mut writes = writes.into_iter();
-        while self.encoder.len() < limits::GROUP_COMMIT_BYTES_MAX {
-            let Some(write) = writes.next() else { return Ok(()) };
+        while self.encoder.len() < limits::GROUP_COMMIT_BYTES_MAX
+            && let Some(write) = writes.next()
+        {
             self.take_write(write)?;
         }
-        if writes.len() > 0 {
-            self.held = Some(Job::Write(writes.collect()));
+        if writes.len() == 0 {
+            self.completions.push(done);
+        } else {
+            self.held = Some(Job::Write(writes.collect(), done));
         }
         Ok(())
     }
 
     fn take_write(&mut self, write: LogWrite) -> Result<(), StorageError> {
-        let LogWrite { partition, persist, .. } = &write;
+        let LogWrite { partition, persist } = &write;
         let refused = |reason: &str| refused(&self.file, *partition, reason);
         let ends = self.ends.get_mut(slot(*partition));
         let ends = ends.ok_or_else(|| refused("it does not exist"))?;
@@ -257,9 +265,7 @@ impl Committer {
         self.encoder.clear();
         self.file.publish(seq, &self.batch);
         self.last_commit.0.store(seq, Ordering::Release);
-        for (write, _) in self.batch.drain(..) {
-            (write.done)();
-        }
+        self.batch.clear();
         Ok(())
     }
 }

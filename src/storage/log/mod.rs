@@ -120,8 +120,8 @@ impl LogStore for Logs {
         })
     }
 
-    fn write(&self, writes: Vec<LogWrite>) {
-        self.submit(Job::Write(writes));
+    fn write(&self, writes: Vec<LogWrite>, done: Completion) {
+        self.submit(Job::Write(writes, done));
     }
 
     fn read(

@@ -230,7 +230,7 @@ impl LogFile {
     /// Makes the writes of a durable blob visible to readers.
     pub fn publish(&self, seq: u64, writes: &[(LogWrite, Span)]) {
         let mut indexes = self.indexes_mut();
-        for (LogWrite { partition, persist, .. }, span) in writes {
+        for (LogWrite { partition, persist }, span) in writes {
             let index = &mut indexes[slot(*partition)];
             let Persist {
                 hard_state,
