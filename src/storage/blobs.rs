@@ -4,15 +4,22 @@
 //!
 //! STORAGE.md compares the engines, and says what another one needs.
 
+mod redb;
+mod ring;
+#[cfg(feature = "sqlite")]
+mod sqlite;
+mod sqlite_wal;
+
 use std::fmt::Debug;
 use std::ops::Range;
 
+use self::redb::RedbBlobs;
+use self::ring::Ring;
+pub use self::sqlite_wal::WAL_FILE;
 use super::StorageError;
 use super::log::record;
 use super::named_file::NamedFile;
-use super::redb::blobs::RedbBlobs;
 use super::redb::log_file::blob_error;
-use super::ring::Ring;
 use crate::config::LogEngine;
 use crate::env::Disk;
 use crate::types::StorageId;
@@ -39,7 +46,7 @@ impl LogEngine {
     pub(super) fn check_files(self, disk: &dyn Disk) -> Result<(), StorageError> {
         match self {
             Self::Ring | Self::Redb => Ok(()),
-            Self::Sqlite => super::sqlite_wal::check(disk),
+            Self::Sqlite => sqlite_wal::check(disk),
         }
     }
 
@@ -55,7 +62,7 @@ impl LogEngine {
             Self::Ring => Box::new(Ring::open(NamedFile::open(disk, self.file())?, storage_id, first)?),
             Self::Redb => Box::new(RedbBlobs::open(disk, storage_id, first.seq)?),
             #[cfg(feature = "sqlite")]
-            Self::Sqlite => Box::new(super::sqlite::SqliteBlobs::open(disk, storage_id, is_new, first.seq)?),
+            Self::Sqlite => Box::new(sqlite::SqliteBlobs::open(disk, storage_id, is_new, first.seq)?),
             #[cfg(not(feature = "sqlite"))]
             Self::Sqlite => {
                 let directory = disk.location();
@@ -70,7 +77,8 @@ impl LogEngine {
 pub struct Place {
     /// The sequence number of the blob.
     pub seq: u64,
-    /// The number of its first sector. Only the ring has sectors; zero for the other engines.
+    /// The number of its first sector. The ring numbers sectors in the order of writing, so the numbers keep growing
+    /// when it returns to the start of the file. Zero for the other engines.
     pub first_sector: u64,
     /// The position of its first sector in the file.
     pub position: u64,

@@ -22,10 +22,6 @@ mod read;
 mod receipt;
 mod recovery;
 mod redb;
-mod ring;
-#[cfg(feature = "sqlite")]
-mod sqlite;
-mod sqlite_wal;
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;

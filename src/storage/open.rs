@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rand::RngExt as _;
 use redb::WriteTransaction;
 
-use super::blobs::Blobs;
+use super::blobs::{Blobs, WAL_FILE};
 use super::file::created_us;
 use super::log::{CollectBounds, Logs};
 use super::receipt::{RECEIPT_FILE, Receipt};
@@ -26,7 +26,6 @@ use super::redb::log_file::LogFile;
 use super::redb::meta::Meta;
 use super::redb::state::RedbState;
 use super::redb::{LOG_FILE, STATE_FILE, state_file};
-use super::sqlite_wal::WAL_FILE;
 use super::{FailureHandler, Founded, LastCommit, LogStore, Origin, PeerLife, Remember, StateStore, StorageError};
 use crate::clock::BoxFuture;
 use crate::config::LogEngine;

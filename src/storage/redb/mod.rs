@@ -1,12 +1,12 @@
-//! The stores on redb: two files for the logs of all partitions, and one for the rows of their state machines.
+//! The two databases that every node has, whatever its log engine: `log.redb` for metadata and older entries, and
+//! `state.redb` for rows.
 //!
-//! Group commits usually go to a [`Ring`](super::ring::Ring), because a commit of redb takes more than twice as long.
-//! redb has what changes rarely.
+//! Recent group commits go to the engine of the log (see [`super::blobs`]), by default the ring: a commit of redb takes
+//! more than twice as long.
 //!
 //! redb provides atomic commits on a file that may lose writes before a sync. The modules here decide about the content
-//! and the order of commits, and report their completion. No other module uses redb.
+//! and the order of commits, and report their completion.
 
-pub mod blobs;
 pub mod database;
 pub mod last_run;
 mod leftovers;

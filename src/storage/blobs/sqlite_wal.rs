@@ -6,12 +6,12 @@
 
 use std::ops::Range;
 
-use super::StorageError;
-use super::named_file::NamedFile;
 use crate::env::Disk;
+use crate::storage::StorageError;
+use crate::storage::named_file::NamedFile;
 
 /// The second file of the engine `sqlite`, with its latest blobs.
-pub(super) const WAL_FILE: &str = "blobs.sqlite-wal";
+pub const WAL_FILE: &str = "blobs.sqlite-wal";
 
 const HEADER: usize = 32;
 /// The first bytes of the header. The last bit of the fourth one varies.

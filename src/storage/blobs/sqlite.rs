@@ -13,12 +13,12 @@ use std::sync::{Mutex, MutexGuard};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OptionalExtension as _};
 
-use super::blobs::Blobs;
-use super::named_file::NamedFile;
+use super::Blobs;
 use super::sqlite_wal::WAL_FILE;
-use super::{StorageError, advice, lock};
 use crate::config::LogEngine;
 use crate::env::Disk;
+use crate::storage::named_file::NamedFile;
+use crate::storage::{StorageError, advice, lock};
 use crate::types::StorageId;
 
 /// The log of `SQLite` is copied to the main file when it has grown by this number of bytes.

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Mutex;
 
-use super::{Found, HEAD, HEADER, NoBlob, Ring, SECTOR, State, UNUSED, seq_of};
+use super::{Found, HEAD, HEADER, NoBlob, Ring, SECTOR, State, Trailer, UNUSED};
 use crate::storage::blobs::Place;
 use crate::storage::named_file::NamedFile;
 use crate::storage::redb::LOG_FILE;
@@ -14,7 +14,10 @@ use crate::types::StorageId;
 const SEARCH: u64 = 2048;
 
 impl Ring {
-    /// Reads the blobs from `first` on. The file of a new data directory is empty.
+    /// Finds the blobs from `first` on. The file of a new data directory is empty.
+    ///
+    /// It then reads the whole file once, because only a sector of a later blob can prove that a missing blob was
+    /// acknowledged. So the time grows with the size of the file.
     ///
     /// # Errors
     /// [`StorageError`]
@@ -122,7 +125,8 @@ impl Ring {
         let (end, mut damaged) = (self.file.len()? / SECTOR as u64, Vec::new());
         for start in (0..end).step_by(SEARCH as usize) {
             for (position, sector) in (start..).zip(self.read_raw(start, SEARCH.min(end - start))?.chunks(SECTOR)) {
-                let is_later = seq_of(sector) > next.seq || seq_of(sector) == next.seq && position >= length;
+                let seq = Trailer::Seq.of(sector);
+                let is_later = seq > next.seq || seq == next.seq && position >= length;
                 let is_intact = self.is_intact(sector);
                 if is_intact && is_later {
                     return Err(match self.end {

@@ -8,11 +8,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use redb::{ReadableTable as _, TableDefinition};
 
-use super::database::NamedDatabase;
 use crate::config::LogEngine;
 use crate::env::Disk;
 use crate::limits;
 use crate::storage::blobs::Blobs;
+use crate::storage::redb::database::NamedDatabase;
 use crate::storage::{StorageError, advice};
 use crate::types::StorageId;
 

@@ -18,7 +18,8 @@
 //!
 //! A blob is never split. If it does not fit before the end of the file, it goes to the start, if there is room;
 //! otherwise the file grows. New space is filled with valid sectors first, so zeros are always damage. The first sector
-//! of the file belongs to no blob: it has the epoch of the last start, and the number of sectors that were filled.
+//! of the file, the head, belongs to no blob: it has the epoch of the last start, and the number of sectors that were
+//! filled.
 
 mod start;
 
@@ -28,9 +29,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::StorageError;
-use super::blobs::{Blobs, Part, Place};
-use super::named_file::NamedFile;
+use super::{Blobs, Part, Place};
+use crate::storage::StorageError;
+use crate::storage::named_file::NamedFile;
 use crate::types::StorageId;
 
 const SECTOR: usize = 512;
@@ -44,7 +45,7 @@ const GAP_MAX: u64 = 32;
 /// The maximum number of sectors in such a read: 1 MiB.
 const READ_MAX: u64 = 2048;
 
-/// The place of the first sector.
+/// The place of the head.
 const HEAD: Place = Place {
     seq: 0,
     first_sector: 0,
@@ -126,7 +127,7 @@ impl Ring {
         bytes
     }
 
-    /// Writes the first sector. The next sync makes it durable.
+    /// Writes the head. The next sync makes it durable.
     fn write_head(&self) -> Result<(), StorageError> {
         let (epoch, length) = {
             let state = self.lock();
@@ -135,9 +136,8 @@ impl Ring {
         self.file.write(0, &self.encode(HEAD, epoch, &length.to_le_bytes()))
     }
 
-    /// Fills the file up to `length` sectors. They are durable before the first sector contains their number, and that
-    /// is durable before a blob is written there. So a blob behind the filled sectors proves that the first sector is
-    /// too old.
+    /// Grows the file to `length` sectors. The order matters: sync the new sectors, then sync the new length in the
+    /// head, and only then write blobs there. So a blob beyond the length in the head proves that the head is too old.
     fn grow(&self, length: u64) -> Result<(), StorageError> {
         let filled = self.lock().length.max(1);
         self.file.set_len(length * SECTOR as u64)?;
@@ -229,10 +229,10 @@ impl Ring {
         if !self.is_intact(sector) {
             return Found::Damaged;
         }
-        if (seq_of(sector), mark(sector, 2)) != (seq, number) {
+        if (Trailer::Seq.of(sector), Trailer::Number.of(sector)) != (seq, number) {
             return Found::Earlier;
         }
-        let (epoch, payload) = (mark(sector, 0), &sector[..PAYLOAD]);
+        let (epoch, payload) = (Trailer::Epoch.of(sector), &sector[..PAYLOAD]);
         Found::Expected { epoch, payload }
     }
 
@@ -241,7 +241,7 @@ impl Ring {
     }
 
     fn is_intact(&self, sector: &[u8]) -> bool {
-        xxh3_64_with_seed(&sector[..SECTOR - 8], self.storage_id.0) == mark(sector, 3)
+        xxh3_64_with_seed(&sector[..SECTOR - 8], self.storage_id.0) == Trailer::Checksum.of(sector)
     }
 }
 
@@ -376,15 +376,20 @@ fn sectors(bytes: usize) -> u64 {
     (HEADER + bytes).div_ceil(PAYLOAD) as u64
 }
 
-/// The sequence number in a sector.
-fn seq_of(sector: &[u8]) -> u64 {
-    mark(sector, 1)
+/// The numbers after the payload of a sector, in their order.
+#[derive(Clone, Copy)]
+enum Trailer {
+    Epoch,
+    Seq,
+    Number,
+    Checksum,
 }
 
-/// One of the four numbers after the payload.
-fn mark(sector: &[u8], at: usize) -> u64 {
-    let start = PAYLOAD + at * 8;
-    u64::from_le_bytes(sector[start..start + 8].try_into().expect("eight bytes"))
+impl Trailer {
+    fn of(self, sector: &[u8]) -> u64 {
+        let start = PAYLOAD + self as usize * 8;
+        u64::from_le_bytes(sector[start..start + 8].try_into().expect("eight bytes"))
+    }
 }
 
 #[cfg(test)]
