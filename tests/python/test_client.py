@@ -214,6 +214,32 @@ def test_the_example_skips_a_node_of_another_cluster(cluster, tmp_path, name, mo
         assert example["failure"](refused.value) == "other-cluster"
 
 
+def test_the_example_reads_the_clock_before_a_write(cluster, name, monkeypatch):
+    """Symptom: after a pause of its process, it wrote before its thread had noticed the end of the lease."""
+    example = run_example(monkeypatch, cluster.nodes[0].status()["cluster_id"], cluster.addresses)
+    now = example["now"]
+    with example["lock"](name, wait=TIMEOUT) as (_, is_held):
+        assert is_held()
+        example["now"] = lambda: now() + 30
+        assert not is_held()
+
+
+def test_the_example_waits_with_a_short_lease(cluster, name, monkeypatch):
+    """Symptom: a waiter that was killed blocked the lock for its whole lease."""
+    example = run_example(monkeypatch, cluster.nodes[0].status()["cluster_id"], cluster.addresses)
+    call, leases = example["call"], set()
+
+    def recording_call(method, request, *seconds):
+        if method == "Lock":
+            leases.add(request.ttl_ms)
+        return call(method, request, *seconds)
+
+    example["call"] = recording_call
+    with example["lock"](name, ttl=600, wait=TIMEOUT):
+        assert leases == {30_000}
+        poll(lambda: cluster.nodes[0].holder(name)["expires_in_ms"] > 30_000)
+
+
 @pytest.mark.parametrize("timeout", [None, TIMEOUT])
 def test_a_long_call_is_told_to_wait_before_its_place_ends(follower, name, timeout):
     """Symptom: the waiter lost its place during the call, and the reply was BUSY."""
