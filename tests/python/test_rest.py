@@ -151,7 +151,7 @@ def test_the_examples_wait_while_the_only_node_restarts(tmp_path, name, threads,
         taken = threads.submit(run_python_examples(node)["take"], {"resource": name, "owner": "b"}, LONG_MS)
         poll(lambda: node.waiters(name))
         node.kill()
-        poll(lambda: taken.done() or "still trying" in caplog.text)
+        poll(lambda: taken.done() or "no node can serve" in caplog.text)
         cluster.heal()
         unlock(node, name, "a")
         assert taken.result(TIMEOUT) == node.holder(name)["fencing_token"]
@@ -164,6 +164,14 @@ def test_the_examples_give_up_after_their_time(follower, name):
         example["NODES"][:] = [node]
         with pytest.raises(RuntimeError, match=error):
             example["take"]({"resource": name, "owner": "b"}, LONG_MS, wait_ms=200)
+
+
+def test_the_examples_log_why_no_node_can_serve(follower, name, caplog):
+    """Symptom: they blamed the settings, also in an outage."""
+    example = run_python_examples(follower)
+    example["HEADERS"]["kapu-cluster"] = "0123456789abcdef"
+    assert example["call"]("lock", resource=name, owner="a", ttl_ms=LONG_MS) is None
+    assert "urn:kapu:other-cluster" in caplog.text
 
 
 def test_the_examples_repeat_a_wait_with_the_rest_of_its_time(follower):
@@ -294,6 +302,7 @@ def test_a_wrong_body_path_or_method_is_a_problem(follower):
     assert follower.get("/v1/lock").json()["detail"] == "the query string is invalid: missing field `resource`"
     assert follower.get("/v1/lock?resource=c++").json()["detail"] == 'nobody holds "c  "'
     assert problem(follower.get("/v1/nothing")) == (404, "wrong-path")
+    assert "only with gRPC" in follower.get("/version").json()["detail"], "the first call of etcd3gw"
     assert "as `resource`" in follower.get("/v1/lock/a").json()["detail"]
     assert problem(follower.get("/v1/unlock")) == (405, "wrong-method")
 

@@ -132,7 +132,7 @@ pub fn wrong_path(path: &str) -> Problem {
     let advice = match path {
         "/health" | "/healthz" => "its health checks are /livez and /readyz",
         "/v1/try-lock" => "POST /v1/lock takes a lock, and waits only if it has wait_ms",
-        _ if path.starts_with("/v3/") => {
+        _ if path.starts_with("/v3/") || path == "/version" => {
             "it serves etcd's locks, leases and elections only with gRPC. For locks over HTTP, see /openapi.json"
         }
         _ if path.starts_with("/v1/locks/") => {
