@@ -56,7 +56,7 @@ fn generate() -> Result<[(&'static str, Vec<u8>); 4]> {
     with_json(own).compile_fds(protox::compile(PUBLIC.iter().chain(&INTERNAL), [proto()])?)?;
     builder()
         .build_client(false)
-        .codec_path("crate::api::services::SmallCodec")
+        .codec_path("crate::api::grpc_routes::SmallCodec")
         .compile_fds(protox::compile(FOREIGN, [proto()])?)?;
     let code = |package: &str| fs::read_to_string(folder.path().join(format!("{package}.rs")));
     let mut etcd = String::new();

@@ -403,7 +403,7 @@ pub mod locker_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TryLockSvc(inner);
-                        let codec = crate::api::services::SmallCodec::default();
+                        let codec = crate::api::grpc_routes::SmallCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -446,7 +446,7 @@ pub mod locker_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TryExtendLockSvc(inner);
-                        let codec = crate::api::services::SmallCodec::default();
+                        let codec = crate::api::grpc_routes::SmallCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -489,7 +489,7 @@ pub mod locker_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UnlockSvc(inner);
-                        let codec = crate::api::services::SmallCodec::default();
+                        let codec = crate::api::grpc_routes::SmallCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -532,7 +532,7 @@ pub mod locker_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetLockSvc(inner);
-                        let codec = crate::api::services::SmallCodec::default();
+                        let codec = crate::api::grpc_routes::SmallCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -581,7 +581,7 @@ pub mod locker_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = BatchClientLockRequestsSvc(inner);
-                        let codec = crate::api::services::SmallCodec::default();
+                        let codec = crate::api::grpc_routes::SmallCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,

@@ -20,7 +20,7 @@ pub trait Backend: Send + Sync + 'static {
     /// Executes or refuses a request at this node, for a client that waits for `timeout` from now. Never blocks.
     /// `reply` is called exactly once, on any thread, possibly before this returns.
     fn submit_locally(&self, request: Request, timeout: Duration, reply: OutcomeCallback);
-    /// Executes a request at its leader. By default, only if that is this node. `leader_waiters` is as for
+    /// Executes a request at its leader. By default, only if that is this node. `leader_wait_permits` is as for
     /// [`Forwarder::request_with_limit`].
     fn request<'a>(
         &'a self,
@@ -46,8 +46,8 @@ pub trait Backend: Send + Sync + 'static {
     }
     /// Checks that the node accepts requests for this cluster. Any cluster passes until the node has joined.
     fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError>;
-    /// Fails until the node has joined a cluster. A request that may be forwarded needs this check first. Otherwise the
-    /// node could join another cluster, and forward the request there.
+    /// Fails until the node has joined a cluster. Call this before `check_cluster` if the request may be forwarded.
+    /// Otherwise the node could join another cluster after that check, and forward the request there.
     fn check_joined(&self) -> Result<(), RequestError> {
         match self.cluster() {
             Some(_) => Ok(()),
@@ -121,9 +121,9 @@ impl Backend for Forwarder {
         &'a self,
         request: Request,
         timeout: Duration,
-        leader_waiters: Option<&'a Semaphore>,
+        leader_wait_permits: Option<&'a Semaphore>,
     ) -> BoxFuture<'a, Result<Outcome, RequestError>> {
-        Box::pin(self.request_with_limit(request, timeout, leader_waiters))
+        Box::pin(self.request_with_limit(request, timeout, leader_wait_permits))
     }
 
     fn leader_address(&self, partition: PartitionId) -> Option<String> {

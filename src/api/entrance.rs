@@ -48,7 +48,7 @@ pub struct Entrance {
     /// For each request of a call whose protocol has no timeout of its own.
     pub timeout: Duration,
     /// For a stream: one permit for each of its requests that may wait for a leader.
-    pub leader_waiters: Option<Arc<Semaphore>>,
+    pub leader_wait_permits: Option<Arc<Semaphore>>,
 }
 
 /// An outcome, and where it comes from.
@@ -73,7 +73,7 @@ impl Entrance {
             principal: Arc::new(principal),
             connection,
             timeout: TIMEOUT_DEFAULT,
-            leader_waiters: None,
+            leader_wait_permits: None,
         }
     }
 
@@ -105,7 +105,7 @@ impl Entrance {
             port.partitions,
             self.identity(),
             ProxyPermits {
-                places: Arc::clone(&port.places),
+                tasks: Arc::clone(&port.proxy_tasks),
                 cancelled_revocation_requests: Arc::clone(&port.cancelled_revocation_requests),
                 lease_requests: self.connection.lease_permits(),
             },
@@ -290,12 +290,19 @@ impl Entrance {
         let result = self
             .port
             .backend
-            .request(request, timeout, self.leader_waiters.as_deref())
+            .request(request, timeout, self.leader_wait_permits.as_deref())
             .await;
         match follow_up {
             Some(follow_up) => self.finish(follow_up, result),
             None => result,
         }
+    }
+
+    /// Ends a wait of the sender, without a check of its permission and without metrics. A client that has lost the
+    /// permission would otherwise stay in line, and get the lock.
+    async fn withdraw(&self, request: Request, timeout: Duration) -> Result<Outcome, RequestError> {
+        let request = request.with_identity(&self.identity());
+        self.port.backend.request(request, timeout, None).await
     }
 
     fn follow_up_of(&self, request: &Request) -> Option<FollowUp> {
@@ -367,21 +374,13 @@ impl Caller for OwnNode {
         let (entrance, timeout) = (self.0.clone(), timeout_for_node(timeout));
         Box::pin(async move {
             Ok(match request {
-                // The proxy must give up a place also after its client has lost the permission. Otherwise that client
-                // would get the lock.
                 Request::Command(
                     Command::Leave { .. }
                     | Command::Unlock {
                         hold: HoldId::Acquisition(_),
                         ..
                     },
-                ) => {
-                    entrance
-                        .port
-                        .backend
-                        .request(request.with_identity(&entrance.identity()), timeout, None)
-                        .await?
-                }
+                ) => entrance.withdraw(request, timeout).await?,
                 request => entrance.request(request, timeout).await?.outcome,
             })
         })

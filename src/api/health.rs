@@ -12,7 +12,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use super::Backend;
 use super::entrance::{Entrance, Replies};
-use super::services::route;
+use super::grpc_routes::route;
 use crate::limits;
 
 /// All services have the same health. The empty name means the whole node.

@@ -1,17 +1,17 @@
 //! The port for clients: HTTP/1.1 and HTTP/2, with one module for each protocol.
 //!
 //! ```text
-//!        Guarded                  checks the sender and the cluster of each call, counts streams, limits the body
+//!     CheckedRoutes               checks the sender and the cluster of each call, counts streams, limits the body
 //!           ▼
 //!  grpc  kahuna  rest  etcd       decode a call, and encode its result
 //!    │      │     │ └────┴─▶ client::proxy      calls that need several requests
 //!    ▼      ▼     ▼                │
-//!        Entrance ◀────────────────┘            checks the permission for each `Request`
+//!        Entrance ◀────────────────┘            checks the permission for each `lock::Request`
 //!           ▼
 //!        Backend                                this node, or the leader
 //! ```
 //!
-//! No protocol has rules for locks, or state besides its open calls.
+//! No protocol has rules for locks, or state besides its open calls. Only `Entrance::withdraw` needs no permission.
 
 mod audit;
 mod backend;
@@ -20,6 +20,7 @@ mod entrance;
 mod etcd;
 mod forced;
 mod grpc;
+mod grpc_routes;
 mod health;
 mod host;
 mod kahuna;
@@ -30,10 +31,9 @@ mod page;
 mod port;
 mod principal;
 mod readiness;
-mod request;
+mod request_body;
 mod response;
 mod rest;
-mod services;
 mod streams;
 mod telemetry;
 #[cfg(test)]
@@ -62,9 +62,9 @@ use crate::status::Findings;
 use backend::Backend;
 use entrance::Entrance;
 use forced::Pipelines;
+use grpc_routes::route;
 pub use metrics::Exporter;
-use port::{Guarded, Port};
-use services::route;
+use port::{CheckedRoutes, Port};
 
 /// A client is disconnected if it does not reply to a keep-alive ping: sent after this time, with the same timeout.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
@@ -108,7 +108,7 @@ impl Listener {
     /// that, no more requests are read, those in progress are answered, and the connections are closed, all within two
     /// seconds. This port has the same [`Security`] as `network`.
     ///
-    /// At the stop, waiters of etcd get up to three seconds to leave their lines. Then `waiters_left` is notified. They
+    /// At the stop, waiters of etcd get up to three seconds to leave their lines. Then `proxy_finished` is notified. They
     /// need the node for that, so pass the receiver to [`Node::stop_after`](crate::node::Node::stop_after).
     pub async fn serve(
         self,
@@ -116,7 +116,7 @@ impl Listener {
         network: GrpcNetwork,
         options: Options,
         stop: CancellationToken,
-        waiters_left: oneshot::Sender<()>,
+        proxy_finished: oneshot::Sender<()>,
     ) {
         let (clock, spawn) = (Arc::clone(&options.clock), Arc::clone(&options.spawn));
         let security = &network.security;
@@ -126,22 +126,28 @@ impl Listener {
             security.credentials.clone(),
         ));
         let forwarder = Forwarder::new(node.clone(), peers.clone(), clock.clone(), spawn);
-        let places = Arc::new(Semaphore::new(limits::PLACES_KEPT_MAX));
+        let proxy_tasks = Arc::new(Semaphore::new(limits::PROXY_TASKS_MAX));
         let (bounds, partitions) = (bounds(&options, security), node.partitions());
         let routes = routes(&options);
-        let port = Port::for_clients(Arc::new(forwarder), security.clone(), options, &places, stop.clone());
+        let port = Port::for_clients(
+            Arc::new(forwarder),
+            security.clone(),
+            options,
+            &proxy_tasks,
+            stop.clone(),
+        );
         peers.on_forced_release(Arc::<Pipelines>::downgrade(&port.pipelines));
         network.serve_forwarded(Arc::new(port.for_peers(Arc::new(node)).guard(forwarded_routes())));
         let serving = self.serve_routes(bounds, partitions, port.guard(routes), stop.clone());
         let leaving = async {
             stop.cancelled().await;
-            wait_until_places_are_free(&places, &*clock).await;
-            let _ = waiters_left.send(());
+            wait_for_proxy_tasks(&proxy_tasks, &*clock).await;
+            let _ = proxy_finished.send(());
         };
         tokio::join!(serving, leaving);
     }
 
-    async fn serve_routes(self, bounds: Bounds, partitions: u32, routes: Guarded, stop: CancellationToken) {
+    async fn serve_routes(self, bounds: Bounds, partitions: u32, routes: CheckedRoutes, stop: CancellationToken) {
         let settings = HttpSettings {
             http1_head_bytes_max: Some(limits::http1_head_bytes_max(partitions)),
             calls_max: Some(limits::CONNECTION_STREAMS_MAX),
@@ -155,17 +161,17 @@ impl Listener {
 
 /// Waits until all waiters have left their lines and all revocations have ended, and so have returned their permits.
 /// That may need the next leader of a partition, so this takes as long as a hand-over.
-async fn wait_until_places_are_free(places: &Semaphore, clock: &dyn Clock) {
-    let all = u32::try_from(limits::PLACES_KEPT_MAX).expect("the limit is small");
+async fn wait_for_proxy_tasks(proxy_tasks: &Semaphore, clock: &dyn Clock) {
+    let all = u32::try_from(limits::PROXY_TASKS_MAX).expect("the limit is small");
     tokio::select! {
         biased;
-        // The node will close now, so no later call may take a place.
-        _permits = places.acquire_many(all) => places.close(),
+        // The node will close now, so no later call may start a task.
+        _permits = proxy_tasks.acquire_many(all) => proxy_tasks.close(),
         () = clock.sleep(limits::HAND_OVER_TIMEOUT_MAX) => tracing::warn!(
             "this node stops, but could not finish {} of its lock requests and revocations at their leaders. Their locks \
              may be held until the leases end. `kapu list` and `kapu list --waiting` show the owners. If the program of an owner has \
              ended, revoke its lease of etcd, or use `kapu force-release`",
-            limits::PLACES_KEPT_MAX - places.available_permits()
+            limits::PROXY_TASKS_MAX - proxy_tasks.available_permits()
         ),
     }
 }

@@ -1,6 +1,6 @@
 //! What all calls at one port share, and the checks in front of all its routes: sender, cluster and open streams.
 //!
-//! A handler reaches the node only through an [`Entrance`], and only [`Guarded`] creates one. So a new route cannot
+//! A handler reaches the node only through an [`Entrance`], and only [`CheckedRoutes`] creates one. So a new route cannot
 //! skip the checks.
 
 use std::convert::Infallible;
@@ -23,7 +23,7 @@ use super::etcd::SlowKeepAlives;
 use super::forced::Pipelines;
 use super::principal::Principal;
 use super::readiness::Readiness;
-use super::request::RequestBody;
+use super::request_body::RequestBody;
 use super::{Backend, Entrance, Options, cluster_header, grpc, health, host, response, rest};
 use crate::clock::BoxFuture;
 use crate::error::RequestError;
@@ -74,8 +74,8 @@ pub struct Port {
     pub stop: CancellationToken,
     /// The number of proxies so far, for their seeds.
     pub proxies: AtomicU64,
-    /// The places in lines that the proxies keep.
-    pub places: Arc<Semaphore>,
+    /// One permit for each task of the proxies; see [`limits::PROXY_TASKS_MAX`].
+    pub proxy_tasks: Arc<Semaphore>,
     /// See [`limits::CANCELLED_REVOCATION_REQUESTS_MAX`].
     pub cancelled_revocation_requests: Arc<Semaphore>,
     /// One permit for each waiting request of the REST watches.
@@ -100,7 +100,7 @@ impl Port {
         backend: Arc<dyn Backend>,
         security: Security,
         options: Options,
-        places: &Arc<Semaphore>,
+        proxy_tasks: &Arc<Semaphore>,
         stop: CancellationToken,
     ) -> Self {
         let status = backend.status();
@@ -116,7 +116,7 @@ impl Port {
             options,
             stop,
             proxies: AtomicU64::default(),
-            places: Arc::clone(places),
+            proxy_tasks: Arc::clone(proxy_tasks),
             cancelled_revocation_requests: Arc::new(Semaphore::new(limits::CANCELLED_REVOCATION_REQUESTS_MAX)),
             watched: Arc::new(Semaphore::new(limits::WATCHED_PARTITIONS_MAX)),
             list_permits: Arc::new(Semaphore::new(limits::LIST_REQUESTS_MAX)),
@@ -139,7 +139,7 @@ impl Port {
                     exporter: None,
                     ..self.options.clone()
                 },
-                &self.places,
+                &self.proxy_tasks,
                 self.stop.clone(),
             )
         }
@@ -176,8 +176,8 @@ impl Port {
     }
 
     /// Serves `routes` to known senders only.
-    pub fn guard(self, routes: Routes) -> Guarded {
-        Guarded {
+    pub fn guard(self, routes: Routes) -> CheckedRoutes {
+        CheckedRoutes {
             port: Arc::new(self),
             routes: routes.prepare(),
         }
@@ -252,7 +252,7 @@ impl Port {
 
 /// The routes of a port, behind its authentication. The body of an unauthenticated call is discarded.
 #[derive(Clone)]
-pub struct Guarded {
+pub struct CheckedRoutes {
     port: Arc<Port>,
     routes: Routes,
 }
@@ -265,7 +265,7 @@ type Routed = MapOk<
 >;
 type Carried = (ConnectionState, Option<OpenStream>);
 
-impl Service<Request<Body>> for Guarded {
+impl Service<Request<Body>> for CheckedRoutes {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = Either<Traced<Routed>, Ready<Result<Self::Response, Infallible>>>;
@@ -309,7 +309,7 @@ impl Service<Request<Body>> for Guarded {
     }
 }
 
-impl ForwardedRequests for Guarded {
+impl ForwardedRequests for CheckedRoutes {
     fn answer(&self, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
         let call = self.clone().call(request);
         Box::pin(async move {

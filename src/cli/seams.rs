@@ -98,7 +98,7 @@ pub async fn serve_clients(
     network: GrpcNetwork,
     findings: watch::Receiver<Findings>,
     stop: CancellationToken,
-    waiters_left: oneshot::Sender<()>,
+    proxy_finished: oneshot::Sender<()>,
 ) -> Result<BoxFuture<'static, ()>, Failure> {
     let options = api::Options {
         reflection: config.reflection,
@@ -113,5 +113,5 @@ pub async fn serve_clients(
     };
     let listener = api::Listener::bind(&config.listen).await;
     let listener = listener.map_err(|error| Failure::new(Exit::No, error))?;
-    Ok(Box::pin(listener.serve(node, network, options, stop, waiters_left)))
+    Ok(Box::pin(listener.serve(node, network, options, stop, proxy_finished)))
 }

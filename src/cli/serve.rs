@@ -311,7 +311,7 @@ fn ended(failure: NodeFailure) -> Result<Exit, Failure> {
 /// The client listener, and a way to stop it.
 struct Clients {
     stop: DropGuard,
-    waiters_left: oneshot::Receiver<()>,
+    proxy_finished: oneshot::Receiver<()>,
     stopped: oneshot::Receiver<()>,
 }
 
@@ -323,10 +323,10 @@ impl Clients {
         findings: watch::Receiver<Findings>,
     ) -> Result<Self, Failure> {
         let stop = CancellationToken::new();
-        let (notify_left, waiters_left) = oneshot::channel();
+        let (notify_finished, proxy_finished) = oneshot::channel();
         let (notify, stopped) = oneshot::channel();
         let node = LockHandle::new(node.handle());
-        let serving = seams::serve_clients(config, node, network, findings, stop.clone(), notify_left).await?;
+        let serving = seams::serve_clients(config, node, network, findings, stop.clone(), notify_finished).await?;
         let serving = async move {
             serving.await;
             let _ = notify.send(());
@@ -334,14 +334,14 @@ impl Clients {
         TokioSpawn.spawn("clients", Box::pin(serving));
         Ok(Self {
             stop: stop.drop_guard(),
-            waiters_left,
+            proxy_finished,
             stopped,
         })
     }
 
     /// Stops the listener and `node` at the same time. The node closes after the waiters of etcd have left their lines.
     async fn stop_with(self, node: Node) {
-        let stopping = node.stop_after(async { self.waiters_left.await.unwrap_or_default() });
+        let stopping = node.stop_after(async { self.proxy_finished.await.unwrap_or_default() });
         drop(self.stop);
         stopping.await;
         let _ = self.stopped.await;

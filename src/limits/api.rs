@@ -52,16 +52,16 @@ pub const FORWARDED_REQUESTS_MAX: usize = 80 * 1024;
 /// The maximum number of requests without a reply that a node has forwarded to one leader. Further ones wait at the
 /// node. The rest of the leader's pipeline is left for renewals. `client/grpc/window.rs` says which requests count.
 pub const FORWARD_WINDOW_REQUESTS: usize = PIPELINE_REQUESTS_MAX / 4 * 3;
-/// The maximum number of places in lines that a node keeps for clients of REST and etcd, including those that it has
-/// yet to give up. Above it, requests that wait are refused as overloaded. All of them fit into the pipeline to a
-/// leader. Other work that can outlive its call also takes a place: the opening of a session, and a revocation.
-pub const PLACES_KEPT_MAX: usize = PIPELINE_WAITERS_MAX;
-/// Above this number of places, a `Lock` of etcd first reads from its partition. So calls to a partition without a
-/// leader cannot take all places.
-pub const PLACES_UNCHECKED_MAX: usize = PLACES_KEPT_MAX / 16;
-/// A revocation of a lease takes a place, so that it can continue after its call was cancelled. If the node keeps this
-/// many places of any kind, a revocation ends with its call. So those that wait for a leader cannot take all places.
-pub const PLACES_FOR_REVOCATIONS_MAX: usize = PLACES_KEPT_MAX / 4;
+/// The maximum number of tasks that a node runs for clients of REST and etcd, and that can outlive their call: a place
+/// in a line until the node has given it up, the opening of a session, and a revocation. Above it, requests that wait
+/// are refused as overloaded. All of them fit into the pipeline to a leader.
+pub const PROXY_TASKS_MAX: usize = PIPELINE_WAITERS_MAX;
+/// From this number of tasks on, a `Lock` of etcd first reads from its partition. So calls to a partition without a
+/// leader cannot use up the tasks.
+pub const PROXY_TASKS_CHECK_FROM: usize = PROXY_TASKS_MAX / 16;
+/// Until the node has this many tasks of any kind, a revocation continues after its call was cancelled. Later ones end
+/// with their calls, so that those that wait for a leader cannot use up the tasks.
+pub const PROXY_TASKS_REVOCATIONS_UNTIL: usize = PROXY_TASKS_MAX / 4;
 /// The maximum number of requests of all cancelled revocations, without one request of each. The limit of a connection
 /// does not work for them, because they outlive it. At the limit, they send one request at a time.
 pub const CANCELLED_REVOCATION_REQUESTS_MAX: usize = 8 * 1024;
@@ -88,7 +88,7 @@ pub const STREAM_KEEP_ALIVES_MAX: usize = SLOW_KEEP_ALIVES_MAX / 2;
 /// request of each. Above it, a stream ends.
 pub const CONNECTION_STREAM_REQUESTS_MAX: usize = 16 * 1024;
 /// The maximum number of requests in a stream of Kahuna that wait to reach a leader. Further ones get `MustRetry`.
-pub const BATCH_LEADER_WAITERS_MAX: usize = STREAM_REQUESTS_MAX / 2;
+pub const BATCH_LEADER_WAITS_MAX: usize = STREAM_REQUESTS_MAX / 2;
 /// The maximum number of partitions in which one call renews or ends a lease of etcd at a time.
 pub const LEASE_REQUESTS_MAX: usize = 128;
 /// The maximum number of requests with which the calls of one connection renew or end leases of etcd. One request of

@@ -11,7 +11,7 @@ const _: () = {
     assert!(STREAM_REQUESTS_MAX * LEASE_REQUESTS_MAX <= CONNECTION_LEASE_REQUESTS_MAX);
     // One connection leaves room for others.
     let streams = CONNECTION_STREAMS_MAX as usize + CONNECTION_STREAM_REQUESTS_MAX + CONNECTION_LEASE_REQUESTS_MAX;
-    let of_node = SLOW_KEEP_ALIVES_MAX + PLACES_FOR_REVOCATIONS_MAX + CANCELLED_REVOCATION_REQUESTS_MAX;
+    let of_node = SLOW_KEEP_ALIVES_MAX + PROXY_TASKS_REVOCATIONS_UNTIL + CANCELLED_REVOCATION_REQUESTS_MAX;
     assert!(streams + of_node + 2 * PIPELINE_REQUESTS_MAX <= FORWARDED_REQUESTS_MAX);
     // A few connections that leak streams do not limit the others.
     assert!(CONNECTION_STREAMS_MAX as usize * 8 <= STREAMS_MAX_DEFAULT);

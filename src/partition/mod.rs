@@ -1,8 +1,9 @@
 //! A partition: one Raft group and its replicated state machine.
 //!
 //! [`Core`] makes all decisions: it takes events and returns [`Effects`], synchronously and without I/O. The [`actor`]
-//! passes all events that wait in its [`mailbox`] to the core, and executes the effects of the whole batch. One
-//! [`event_loop`] for each core runs the actors. A partition does not interpret the commands of its state machine.
+//! passes all events that wait in its [`mailbox`] to the core, and executes the effects of the whole batch. Each
+//! worker thread has one [`event_loop`], which runs the actors of many partitions. A partition does not interpret the
+//! commands of its state machine.
 //!
 //! # The path of a command
 //! `Event::Propose` adds the command to a batch. [`Core::begin_flush`] stamps the batch with log time and proposes it

@@ -35,7 +35,7 @@ pub(super) enum Kind {
     /// `api/response.rs` counts the bodies of all responses. A protocol with a long queue of replies must also count
     /// that queue, as `api/grpc/pipeline.rs` and `api/streams.rs` do.
     UnreadReplies,
-    /// `api/request.rs` counts them.
+    /// `api/request_body.rs` counts them.
     UnfinishedRequests,
 }
 

@@ -12,8 +12,9 @@
 //!   after the client has repeated the command at another leader, and has sent later ones.
 //! - For the same reason, some commands have a deadline for their arrival (`client/grpc/stream_time.rs`).
 //! - A refusal names the leader and its term, and the next attempt uses both. A removed node gets no heartbeats, so it
-//!   learns of a new leader only from refusals.
-//! - The requests of a stream need permits to wait for a leader. Otherwise those for one partition could fill it.
+//!   learns of a new leader only from refusals. It cannot guess the term, because elections skip terms.
+//! - In a batch of Kahuna, only a limited number of requests may wait for a missing leader. Otherwise one partition
+//!   without a leader could fill the stream, and block all others.
 
 use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -107,13 +108,13 @@ impl Forwarder {
         self.request_with_limit(request, timeout, None).await
     }
 
-    /// The same, but the request needs a permit of `leader_waiters` to wait for a leader that is missing or cannot be
+    /// The same, but the request needs one of `leader_wait_permits` to wait for a leader that is missing or cannot be
     /// reached. Without one, the error is `NotLeader` at once, or `Unknown` if the leader is lost during an attempt.
     pub(crate) async fn request_with_limit(
         &self,
         request: Request,
         timeout: Duration,
-        leader_waiters: Option<&Semaphore>,
+        leader_wait_permits: Option<&Semaphore>,
     ) -> Result<Outcome, RequestError> {
         let _slot = self.admit(&request)?;
         let timeout = match request {
@@ -127,7 +128,9 @@ impl Forwarder {
                 let (sender, result) = oneshot::channel();
                 let reply = Box::new(move |result| drop(sender.send(result)));
                 let parts = keep_alive::split(holds, (ttl_ms, by), self.node().partitions(), reply);
-                let parts: Vec<_> = parts.map(|part| self.renew(part, deadline, leader_waiters)).collect();
+                let parts: Vec<_> = parts
+                    .map(|part| self.renew(part, deadline, leader_wait_permits))
+                    .collect();
                 join_all(parts).await;
                 result.await.unwrap_or(Err(LOST))
             }
@@ -137,11 +140,11 @@ impl Forwarder {
                     leave: Some(wanted.leave()),
                     deadline,
                 };
-                let result = self.at_leader(&request, deadline, leader_waiters).await;
+                let result = self.at_leader(&request, deadline, leader_wait_permits).await;
                 place.leave = None;
                 result
             }
-            request => self.at_leader(&request, deadline, leader_waiters).await,
+            request => self.at_leader(&request, deadline, leader_wait_permits).await,
         }
     }
 
@@ -164,11 +167,11 @@ impl Forwarder {
         &self,
         (_, command, reply): keep_alive::Part,
         deadline: Duration,
-        leader_waiters: Option<&Semaphore>,
+        leader_wait_permits: Option<&Semaphore>,
     ) {
         let deadline = deadline - self.left(deadline) / 2;
         reply(
-            self.at_leader(&Request::Command(command), deadline, leader_waiters)
+            self.at_leader(&Request::Command(command), deadline, leader_wait_permits)
                 .await,
         );
     }
@@ -178,7 +181,7 @@ impl Forwarder {
         &self,
         request: &Request,
         deadline: Duration,
-        leader_waiters: Option<&Semaphore>,
+        leader_wait_permits: Option<&Semaphore>,
     ) -> Result<Outcome, RequestError> {
         let partitions = self.node().partitions();
         let partition = request.partition(partitions);
@@ -188,8 +191,8 @@ impl Forwarder {
         // A node without a cluster could not check the cluster of the request.
         let cluster = self.node().cluster().ok_or_else(|| self.no_leader(partition))?;
         let (mut hint, mut pause, mut has_retried_at_once) = (None, PAUSE_MIN, false);
-        let mut permit = RetryPermit {
-            pool: leader_waiters,
+        let mut permit = LeaderWaitPermit {
+            pool: leader_wait_permits,
             taken: None,
         };
         loop {
@@ -229,7 +232,7 @@ impl Forwarder {
     }
 
     /// Completes if the partition loses its leader during an attempt, and the request gets no permit.
-    async fn wait_for_lost_leader(&self, partition: PartitionId, permit: &mut RetryPermit<'_>) {
+    async fn wait_for_lost_leader(&self, partition: PartitionId, permit: &mut LeaderWaitPermit<'_>) {
         while permit.is_missing() {
             self.0.clock.sleep(LEADER_CHECK_INTERVAL).await;
             if self.node().leader(partition).is_none() && !permit.try_take() {
@@ -359,13 +362,13 @@ fn route((known, term): (Option<NodeId>, Term), hint: Option<LeaderHint>) -> Opt
 }
 
 /// The permit with which one request may wait for a leader.
-struct RetryPermit<'a> {
+struct LeaderWaitPermit<'a> {
     /// `None` if the request needs no permit.
     pool: Option<&'a Semaphore>,
     taken: Option<SemaphorePermit<'a>>,
 }
 
-impl RetryPermit<'_> {
+impl LeaderWaitPermit<'_> {
     const fn is_missing(&self) -> bool {
         self.pool.is_some() && self.taken.is_none()
     }

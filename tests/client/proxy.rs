@@ -17,9 +17,9 @@ fn proxy_of(client: Client, partitions: u32) -> Proxy {
     proxy_with(CancellationToken::new(), 0, client, partitions)
 }
 
-fn proxy_with(stop: CancellationToken, places_taken: usize, client: Client, partitions: u32) -> Proxy {
+fn proxy_with(stop: CancellationToken, tasks_running: usize, client: Client, partitions: u32) -> Proxy {
     let permits = ProxyPermits::default();
-    permits.places.forget_permits(places_taken);
+    permits.tasks.forget_permits(tasks_running);
     Proxy::new(client, partitions, Identity::default(), permits, stop)
 }
 
@@ -201,10 +201,10 @@ const AFTER_FIRST_READ: u32 = 3;
 
 /// Cancels the revocation of a lease with locks in all of its partitions after some time. Returns the share of the
 /// holds that remain, in percent.
-fn percent_held_after_cancelled_revocation(places_taken: usize, half_round_trips: u32) -> usize {
+fn percent_held_after_cancelled_revocation(tasks_running: usize, half_round_trips: u32) -> usize {
     let mut executor = Executor::new();
     let (world, cluster) = (executor.world.clone(), Cluster::new(&executor.world, 4, 1));
-    let proxy = proxy_with(CancellationToken::new(), places_taken, client(&world, &cluster, 1), 4);
+    let proxy = proxy_with(CancellationToken::new(), tasks_running, client(&world, &cluster, 1), 4);
     executor.block_on(async move {
         let lease = lease_with_many_locks(&proxy).await;
         let (held, latency) = (cluster.held(), cluster.lock().latency);
@@ -229,7 +229,7 @@ fn a_revocation_continues_after_its_first_read() {
 
 #[test]
 fn a_revocation_at_a_crowded_node_works_but_ends_with_its_call() {
-    let limit = kapu::limits::PLACES_FOR_REVOCATIONS_MAX;
+    let limit = kapu::limits::PROXY_TASKS_REVOCATIONS_UNTIL;
     assert_eq!(percent_held_after_cancelled_revocation(limit - 1, AFTER_FIRST_READ), 0);
     assert_eq!(percent_held_after_cancelled_revocation(limit, AFTER_FIRST_READ), 100);
     assert_eq!(percent_held_after_cancelled_revocation(limit, 100), 0);

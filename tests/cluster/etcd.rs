@@ -314,19 +314,19 @@ async fn replies_have_the_frames_of_etcd() {
     assert!(refused.into_body().frame().await.is_none());
 }
 
-fn proxy_with_places(cluster: &Cluster, own: &kapu::Client, count: usize) -> (Proxy, Arc<Semaphore>) {
-    let (places, partitions) = (Arc::new(Semaphore::new(count)), cluster.partitions());
+fn proxy_with_tasks(cluster: &Cluster, own: &kapu::Client, count: usize) -> (Proxy, Arc<Semaphore>) {
+    let (tasks, partitions) = (Arc::new(Semaphore::new(count)), cluster.partitions());
     let proxy = Proxy::new(
         own.clone(),
         partitions,
         Identity::default(),
         ProxyPermits {
-            places: Arc::clone(&places),
+            tasks: Arc::clone(&tasks),
             ..ProxyPermits::default()
         },
         CancellationToken::new(),
     );
-    (proxy, places)
+    (proxy, tasks)
 }
 
 /// Polls a call at most that many times. Returns whether it has ended.
@@ -347,14 +347,14 @@ async fn advance(mut call: impl Future + Unpin, mut polls: u64) -> bool {
 async fn a_call_that_is_cancelled_at_any_step_leaves_no_half_open_session() {
     let cluster = Cluster::start(1).await;
     let (own, partitions) = (cluster.client().await, cluster.partitions());
-    let (proxy, places) = proxy_with_places(&cluster, &own, 1);
+    let (proxy, tasks) = proxy_with_tasks(&cluster, &own, 1);
     let mut names = NAMES.into_iter().map(name);
     let elsewhere = names.find(|name| name.partition(partitions) == PartitionId(1)).unwrap();
     for polls in 1..=12 {
         let id = LeaseId(polls * u64::from(partitions));
         proxy.grant_as(id, 600_000).await.unwrap();
         advance(Box::pin(proxy.lock(id, elsewhere.clone(), Info::default())), polls).await;
-        drop(places.acquire().await);
+        drop(tasks.acquire().await);
         let link = own.holder(&format!(".session/0/lease/{id}/1")).await.unwrap();
         let session = own.holder(&format!(".session/1/lease/{id}")).await.unwrap();
         // A session without a link does no harm if it ends soon.
@@ -373,7 +373,7 @@ async fn a_call_that_is_cancelled_at_any_step_leaves_no_half_open_session() {
 async fn a_call_needs_no_place_until_its_partition_has_accepted_the_session() {
     let cluster = Cluster::start(1).await;
     let (own, partitions) = (cluster.client().await, cluster.partitions());
-    let (proxy, _) = proxy_with_places(&cluster, &own, 0);
+    let (proxy, _) = proxy_with_tasks(&cluster, &own, 0);
     let mut names = NAMES.into_iter().map(name);
     let elsewhere = names.find(|name| name.partition(partitions) == PartitionId(1)).unwrap();
     let id = LeaseId(partitions.into());
@@ -389,7 +389,7 @@ async fn a_call_needs_no_place_until_its_partition_has_accepted_the_session() {
 async fn a_keep_alive_that_a_revocation_overtakes_at_any_step_leaves_no_session() {
     let cluster = Cluster::start(1).await;
     let (own, partitions) = (cluster.client().await, cluster.partitions());
-    let (proxy, _) = proxy_with_places(&cluster, &own, 1);
+    let (proxy, _) = proxy_with_tasks(&cluster, &own, 1);
     let mut ids = (1..).map(|number| LeaseId(number * u64::from(partitions)));
     // The node that opens the session is still at work, or it has failed and the session has expired.
     for (has_session, polls_after) in [(true, 1), (true, u64::MAX), (false, u64::MAX)] {
@@ -420,13 +420,13 @@ async fn a_keep_alive_that_a_revocation_overtakes_at_any_step_leaves_no_session(
 async fn a_partition_without_a_leader_takes_only_a_part_of_the_places() {
     let mut cluster = Cluster::start(1).await;
     let (own, partitions) = (cluster.client().await, cluster.partitions());
-    let kept = limits::PLACES_KEPT_MAX - limits::PLACES_UNCHECKED_MAX;
-    let (proxy, places) = proxy_with_places(&cluster, &own, kept + 2);
+    let kept = limits::PROXY_TASKS_MAX - limits::PROXY_TASKS_CHECK_FROM;
+    let (proxy, tasks) = proxy_with_tasks(&cluster, &own, kept + 2);
     let id = LeaseId(name("a").partition(partitions).0.into());
     proxy.grant_as(id, 600_000).await.unwrap();
     cluster.kill(NodeId(1));
     for _ in 0..5 {
         advance(Box::pin(proxy.lock(id, name("a"), Info::default())), 1).await;
     }
-    assert_eq!(places.available_permits(), kept);
+    assert_eq!(tasks.available_permits(), kept);
 }

@@ -47,8 +47,8 @@ pub async fn run(common: Arc<Common>, number: u64, mut stopped: watch::Receiver<
     );
     loop {
         // A crowded node reads from a partition before each lock request.
-        let crowd = u32::try_from(kapu::limits::PLACES_UNCHECKED_MAX).expect("the limit is small");
-        let _taken = actor.sometimes(70).then(|| permits.places.try_acquire_many(crowd));
+        let crowd = u32::try_from(kapu::limits::PROXY_TASKS_CHECK_FROM).expect("the limit is small");
+        let _taken = actor.sometimes(70).then(|| permits.tasks.try_acquire_many(crowd));
         tokio::select! {
             biased;
             _ = stopped.wait_for(|stopped| *stopped) => return,

@@ -18,7 +18,7 @@ use tonic::body::Body;
 use tonic::{Code, Request, Response, Status};
 
 use super::Entrance;
-use super::services::{Server, route_with};
+use super::grpc_routes::{Server, route_with};
 use crate::client::ClientError;
 use crate::client::proxy::Proxy;
 use crate::limits;

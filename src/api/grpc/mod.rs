@@ -10,7 +10,7 @@ use std::time::Duration;
 use axum::Router;
 use tonic::metadata::MetadataMap;
 
-use super::services::route;
+use super::grpc_routes::route;
 use crate::limits;
 use crate::server::grpc_timeout;
 use crate::wire::pb::cluster_service_server::ClusterServiceServer;

@@ -14,7 +14,7 @@ use super::pb::{self, BatchType};
 use super::{Call, Failure, Operation, Reply};
 use crate::api::entrance::{Entrance, Replies};
 use crate::api::grpc::timeout_of;
-use crate::api::services::route;
+use crate::api::grpc_routes::route;
 use crate::api::streams::answer_each;
 use crate::limits;
 
@@ -93,7 +93,7 @@ impl Locker for LockerApi {
         requests: Request<Streaming<pb::BatchClientLockRequest>>,
     ) -> Result<Response<Self::BatchClientLockRequestsStream>, Status> {
         let (entrance, mut batch_entrance) = (Entrance::of(&requests), Entrance::of(&requests));
-        batch_entrance.leader_waiters = Some(Semaphore::new(limits::BATCH_LEADER_WAITERS_MAX).into());
+        batch_entrance.leader_wait_permits = Some(Semaphore::new(limits::BATCH_LEADER_WAITS_MAX).into());
         let answer = move |request| answer_in_batch(batch_entrance.clone(), request).map(Ok);
         let connection = entrance.connection.clone();
         let answers = answer_each(entrance.stream_task(), connection, requests.into_inner(), answer);

@@ -8,14 +8,14 @@ const OWN: &str = "0000000000000005";
 const OTHER: &str = "0000000000000009";
 
 /// Sends a call with an empty body.
-async fn send_for(port: &Guarded, path: &str, clusters: &[&str]) -> http::Response<Body> {
+async fn send_for(port: &CheckedRoutes, path: &str, clusters: &[&str]) -> http::Response<Body> {
     let add = |request: http::request::Builder, id: &&str| request.header("kapu-cluster", *id);
     let request = clusters.iter().fold(grpc_request(path), add).body(Body::empty());
     port.clone().oneshot(request.unwrap()).await.unwrap()
 }
 
 /// The HTTP status of such a call, and its gRPC code.
-async fn call(port: &Guarded, path: &str, clusters: &[&str]) -> (u16, Option<Code>) {
+async fn call(port: &CheckedRoutes, path: &str, clusters: &[&str]) -> (u16, Option<Code>) {
     let response = send_for(port, path, clusters).await;
     (response.status().as_u16(), code_of(&response))
 }

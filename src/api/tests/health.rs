@@ -7,7 +7,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use super::*;
 
-async fn watch(port: &Guarded, service: &str) -> Streaming<HealthCheckResponse> {
+async fn watch(port: &CheckedRoutes, service: &str) -> Streaming<HealthCheckResponse> {
     let request = HealthCheckRequest {
         service: service.to_owned(),
     };

@@ -185,9 +185,9 @@ fn options() -> Options {
     }
 }
 
-fn all_routes(backend: Double, security: Security, stop: CancellationToken) -> Guarded {
-    let places = Semaphore::new(limits::PLACES_KEPT_MAX).into();
-    Port::for_clients(Arc::new(backend), security, options(), &places, stop).guard(routes(&options()))
+fn all_routes(backend: Double, security: Security, stop: CancellationToken) -> CheckedRoutes {
+    let proxy_tasks = Semaphore::new(limits::PROXY_TASKS_MAX).into();
+    Port::for_clients(Arc::new(backend), security, options(), &proxy_tasks, stop).guard(routes(&options()))
 }
 
 async fn start() -> Served {
@@ -297,7 +297,7 @@ fn locked(token: u64) -> Outcome {
 const PIPELINE: &str = "/kapu.v1.LockService/Pipeline";
 
 /// A port without a socket. It runs until the guard is dropped.
-fn port_of(double: Double) -> (Guarded, DropGuard) {
+fn port_of(double: Double) -> (CheckedRoutes, DropGuard) {
     let stop = CancellationToken::new();
     (all_routes(double, Security::default(), stop.clone()), stop.drop_guard())
 }
@@ -308,7 +308,7 @@ fn grpc_request(path: &str) -> http::request::Builder {
         .header("content-type", "application/grpc")
 }
 
-async fn send(port: &Guarded, connection: &ConnectionState, path: &str, body: Body) -> http::Response<Body> {
+async fn send(port: &CheckedRoutes, connection: &ConnectionState, path: &str, body: Body) -> http::Response<Body> {
     let request = grpc_request(path).extension(connection.clone());
     port.clone().oneshot(request.body(body).unwrap()).await.unwrap()
 }

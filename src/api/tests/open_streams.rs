@@ -4,7 +4,7 @@ use super::entry_points::grpc_methods;
 use super::*;
 
 /// The response to an empty call, or `None` if the limit has refused it.
-async fn call(port: &Guarded, connection: &ConnectionState, path: &str) -> Option<http::Response<Body>> {
+async fn call(port: &CheckedRoutes, connection: &ConnectionState, path: &str) -> Option<http::Response<Body>> {
     let response = send(port, connection, path, Body::empty()).await;
     (code_of(&response) != Some(Code::ResourceExhausted)).then_some(response)
 }

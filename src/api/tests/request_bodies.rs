@@ -23,7 +23,7 @@ fn open_body() -> (mpsc::Sender<Result<&'static str, Status>>, Body) {
 }
 
 /// Returns the status, and whether the client may use the connection again.
-async fn send_http1(port: &Guarded, path: &str, body: Body) -> (u16, bool) {
+async fn send_http1(port: &CheckedRoutes, path: &str, body: Body) -> (u16, bool) {
     let request = http::Request::post(path)
         .extension(ConnectionState::default())
         .body(body)

@@ -36,8 +36,8 @@ pub struct Proxy {
 /// The limits that a proxy shares with others. The default shares none.
 #[derive(Clone, Debug)]
 pub struct ProxyPermits {
-    /// For a node: [`limits::PLACES_KEPT_MAX`]. A stopping node waits for all of them.
-    pub places: Arc<Semaphore>,
+    /// For a node: [`limits::PROXY_TASKS_MAX`]. A stopping node waits for all of them.
+    pub tasks: Arc<Semaphore>,
     /// For a node: [`limits::CANCELLED_REVOCATION_REQUESTS_MAX`].
     pub cancelled_revocation_requests: Arc<Semaphore>,
     /// For a connection: [`limits::CONNECTION_LEASE_REQUESTS_MAX`].
@@ -47,7 +47,7 @@ pub struct ProxyPermits {
 impl Default for ProxyPermits {
     fn default() -> Self {
         Self {
-            places: Semaphore::new(limits::PLACES_KEPT_MAX).into(),
+            tasks: Semaphore::new(limits::PROXY_TASKS_MAX).into(),
             cancelled_revocation_requests: Semaphore::new(limits::CANCELLED_REVOCATION_REQUESTS_MAX).into(),
             lease_requests: Semaphore::new(limits::CONNECTION_LEASE_REQUESTS_MAX).into(),
         }

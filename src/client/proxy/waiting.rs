@@ -42,7 +42,7 @@ impl Place {
 
     /// The waiting has ended with the hold `token`, but a lost request may still arrive. If the hold is released before
     /// that, the request takes the lock again, and a session would keep it. So this gives up the place later, unless
-    /// the hold still exists. A node that stops checks at once, because it waits for all places.
+    /// the hold still exists. A node that stops checks at once, because it waits for all tasks.
     pub fn undo_late_request(mut self, resource: Resource, token: FencingToken) {
         // Dropping the task must not end the hold.
         let (proxy, give_up, lease) = (self.proxy.clone(), self.give_up.take(), self.lease);
@@ -128,46 +128,46 @@ impl Proxy {
         result
     }
 
-    /// If many places are taken, reads `name`, which fails if its partition has no leader. The call then takes no
+    /// If many tasks run, reads `name`, which fails if its partition has no leader. The call then takes no
     /// place. A cancelled call would keep its place until that partition replies.
     pub(super) async fn check_leader_if_crowded(&self, name: &Resource) -> Result<(), ClientError> {
-        if self.places_taken() >= limits::PLACES_UNCHECKED_MAX {
+        if self.tasks_running() >= limits::PROXY_TASKS_CHECK_FROM {
             self.client.holder(name.as_str()).await?;
         }
         Ok(())
     }
 
-    /// `None` if the node is stopping, or if too many places are taken.
+    /// `None` if the node is stopping, or if too many tasks run.
     pub(super) fn revocation_permit(&self) -> Option<OwnedSemaphorePermit> {
-        let permit = self.place_permit().ok()?;
+        let permit = self.task_permit().ok()?;
         // The count includes `permit`.
-        (self.places_taken() <= limits::PLACES_FOR_REVOCATIONS_MAX).then_some(permit)
+        (self.tasks_running() <= limits::PROXY_TASKS_REVOCATIONS_UNTIL).then_some(permit)
     }
 
-    fn places_taken(&self) -> usize {
-        limits::PLACES_KEPT_MAX.saturating_sub(self.permits.places.available_permits())
+    fn tasks_running(&self) -> usize {
+        limits::PROXY_TASKS_MAX.saturating_sub(self.permits.tasks.available_permits())
     }
 
     /// Counts a place that ends by itself after `lease`.
     pub(super) fn place(&self, give_up: Command, lease: Duration) -> Result<Place, ClientError> {
         Ok(Place {
             proxy: self.clone(),
-            give_up: Some((give_up, self.place_permit()?)),
+            give_up: Some((give_up, self.task_permit()?)),
             lease,
         })
     }
 
-    /// Counts towards the limit of places, until the result is dropped.
-    pub(super) fn place_permit(&self) -> Result<OwnedSemaphorePermit, ClientError> {
+    /// Counts towards the limit of tasks, until the result is dropped.
+    pub(super) fn task_permit(&self) -> Result<OwnedSemaphorePermit, ClientError> {
         let full = |_| {
             // A node that stops takes all permits.
             if self.stop.is_cancelled() {
                 return ClientError::NotNow(STOPPING.to_owned());
             }
-            let (what, limit) = ("the number of clients that wait at this node", limits::PLACES_KEPT_MAX);
+            let (what, limit) = ("the number of clients that wait at this node", limits::PROXY_TASKS_MAX);
             ClientError::NotNow(Overloaded { what, limit }.to_string())
         };
-        Arc::clone(&self.permits.places).try_acquire_owned().map_err(full)
+        Arc::clone(&self.permits.tasks).try_acquire_owned().map_err(full)
     }
 
     /// Repeats the request until it has the lock, or its session has ended. Fails if there is no leader for the timeout

@@ -94,11 +94,11 @@ impl Pair {
     /// Forwards a request to the second node. Returns its options, and the request, which still runs.
     async fn forward(
         &mut self,
-        leader_waiters: &Arc<Semaphore>,
+        leader_wait_permits: &Arc<Semaphore>,
     ) -> (CallOptions, BoxFuture<'static, Result<Outcome, RequestError>>) {
         loop {
             elect(&self.nodes, NodeId(2)).await;
-            let mut request = self.request(leader_waiters);
+            let mut request = self.request(leader_wait_permits);
             tokio::select! {
                 biased;
                 options = self.sent.recv() => return (options.unwrap(), request),
@@ -108,8 +108,8 @@ impl Pair {
         }
     }
 
-    fn request(&self, leader_waiters: &Arc<Semaphore>) -> BoxFuture<'static, Result<Outcome, RequestError>> {
-        let (forwarder, permits) = (self.forwarder.clone(), Arc::clone(leader_waiters));
+    fn request(&self, leader_wait_permits: &Arc<Semaphore>) -> BoxFuture<'static, Result<Outcome, RequestError>> {
+        let (forwarder, permits) = (self.forwarder.clone(), Arc::clone(leader_wait_permits));
         Box::pin(async move {
             forwarder
                 .request_with_limit(try_lock("a"), 2 * TEST_TIME_MAX, Some(&permits))

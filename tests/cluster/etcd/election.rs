@@ -63,7 +63,7 @@ async fn an_observer_never_goes_back_to_an_older_value() {
     let lease = grant(&client, 600).await;
     let leader = client.campaign("e", "0", lease).await.unwrap().take_leader().unwrap();
     let own = cluster.client().await;
-    let (proxy, _) = proxy_with_places(&cluster, &own, 1);
+    let (proxy, _) = proxy_with_tasks(&cluster, &own, 1);
     let mut value = 0;
     for polls in 1..20 {
         let mut holders = proxy.holders(name("e"));

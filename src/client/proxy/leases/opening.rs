@@ -29,7 +29,7 @@ impl Proxy {
         // The other steps must not end with their caller. They could leave a session that no revocation finds, or a
         // link whose session the next keep-alive must create. So they run in a task, which counts as a waiter. Both
         // partitions have just replied, so few of these tasks wait for a leader.
-        let permit = self.place_permit()?;
+        let permit = self.task_permit()?;
         let (proxy, (sender, receiver)) = (self.clone(), oneshot::channel());
         let task = async move {
             let result = proxy.link_session(id, home, partition, link).await;
