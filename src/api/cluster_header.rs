@@ -2,8 +2,8 @@
 //!
 //! An outdated address may belong to another cluster, which would grant a lock that is held in the right one.
 //!
-//! `CheckedRoutes` checks the header once for each call or stream. The field `cluster_id` of a message is checked separately,
-//! in `grpc/pipeline.rs` and `grpc/cluster.rs`.
+//! `CheckedRoutes` checks the header once for each call or stream. The field `cluster_id` of a message is checked
+//! separately, in `grpc/pipeline.rs` and `grpc/cluster.rs`.
 
 use axum::response::IntoResponse as _;
 use http::{Request, Response};

@@ -108,8 +108,8 @@ impl Listener {
     /// that, no more requests are read, those in progress are answered, and the connections are closed, all within two
     /// seconds. This port has the same [`Security`] as `network`.
     ///
-    /// At the stop, waiters of etcd get up to three seconds to leave their lines. Then `proxy_finished` is notified. They
-    /// need the node for that, so pass the receiver to [`Node::stop_after`](crate::node::Node::stop_after).
+    /// At the stop, waiters of etcd get up to three seconds to leave their lines. Then `proxy_finished` is notified.
+    /// They need the node for that, so pass the receiver to [`Node::stop_after`](crate::node::Node::stop_after).
     pub async fn serve(
         self,
         node: LockHandle,

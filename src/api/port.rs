@@ -1,7 +1,7 @@
 //! What all calls at one port share, and the checks in front of all its routes: sender, cluster and open streams.
 //!
-//! A handler reaches the node only through an [`Entrance`], and only [`CheckedRoutes`] creates one. So a new route cannot
-//! skip the checks.
+//! A handler reaches the node only through an [`Entrance`], and only [`CheckedRoutes`] creates one. So a new route
+//! cannot skip the checks.
 
 use std::convert::Infallible;
 use std::sync::atomic::AtomicU64;

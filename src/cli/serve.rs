@@ -174,6 +174,15 @@ async fn serve(config: ServeConfig, mut signals: Signals, with_parent: bool) -> 
         }
         () = parent_gone => Ok(Exit::Yes),
     };
+    stop(clients, node, signals, has_signal).await;
+    let exit = result?;
+    // The node can also fail during the stop.
+    failed.now_or_never().map_or(Ok(exit), ended)
+}
+
+/// Stops the node, but gives up after [`STOP_MAX`] or at the second signal. `has_signal` is false if the stop has
+/// another cause.
+async fn stop(clients: Clients, node: Node, mut signals: Signals, has_signal: bool) {
     tracing::info!("this node is stopping");
     let second_signal = async {
         if !has_signal {
@@ -189,9 +198,6 @@ async fn serve(config: ServeConfig, mut signals: Signals, with_parent: bool) -> 
         )),
         () = clients.stop_with(node) => tracing::info!("this node has stopped"),
     }
-    let exit = result?;
-    // The node can also fail during the stop.
-    failed.now_or_never().map_or(Ok(exit), ended)
 }
 
 /// Prints a hint if other nodes connect to a different address than this node listens on. This is correct only if

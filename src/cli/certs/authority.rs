@@ -241,7 +241,8 @@ impl Authority {
         Ok(revoked)
     }
 
-    /// The part of `ca.crl` that the other CAs have signed. Without it, their revoked certificates would be valid again.
+    /// The part of `ca.crl` that the other CAs have signed. Without it, their revoked certificates would be valid
+    /// again.
     fn lists_of_other_cas(&self) -> String {
         let issuer = |pem: &str| {
             let der = CertificateRevocationListDer::from_pem_slice(pem.as_bytes()).ok()?;
@@ -376,7 +377,8 @@ mod tests {
         assert_eq!(lists_after_revoke(), (1, false));
     }
 
-    /// Symptom: after an old copy of the records was put back, the next revocation made revoked certificates valid again.
+    /// Symptom: after an old copy of the records was put back, the next revocation made revoked certificates valid
+    /// again.
     #[test]
     fn a_revocation_stays_although_the_records_have_lost_it() {
         let folder = tempfile::tempdir().unwrap();

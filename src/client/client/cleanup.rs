@@ -18,7 +18,8 @@ impl Client {
     ///
     /// It does not release a guard that still exists. It also waits for guards that are dropped during the call, so
     /// stop other tasks first. `Ok` means that the client has nothing more to send: it gives up an unlock when the
-    /// time of its lease and its lock delay is over, or if the cluster refuses it for good, for example without a permission.
+    /// time of its lease and its lock delay is over, or if the cluster refuses it for good, for example without a
+    /// permission.
     ///
     /// ```no_run
     /// # async fn example(client: kapu::Client) -> Result<(), kapu::ClientError> {

@@ -1,5 +1,4 @@
-//! The two databases that every node has, whatever its log engine: `log.redb` for metadata and older entries, and
-//! `state.redb` for rows.
+//! The two databases that every node has, whatever its log engine.
 //!
 //! Recent group commits go to the engine of the log (see [`super::blobs`]), by default the ring: a commit of redb takes
 //! more than twice as long.
