@@ -247,11 +247,12 @@ impl LockBuilder {
             return Ok(None);
         };
         let result = guard.cancel_if_lost(work(guard.fencing_token())).await;
-        if result.is_some() {
-            // A failure has no consequence: the guard frees the lock in the background.
-            let _ = guard.release().await;
-        }
-        result.map(Some).ok_or(ClientError::LockLost)
+        let result = result.ok_or(ClientError::LockLost)?;
+        // The last step may have blocked the thread until after the lease.
+        let was_in_time = guard.is_held();
+        // A failure has no consequence: the guard frees the lock in the background.
+        let _ = guard.release().await;
+        was_in_time.then_some(Some(result)).ok_or(ClientError::LockLost)
     }
 
     /// Acquires the lock. Returns `None` if another owner held it until the wait was over. If the lease ended before

@@ -139,7 +139,7 @@ impl LockGuard {
     }
 
     /// Runs `work` until it is complete or the lock is lost. Checks the lease before each step, because timers may be
-    /// late, and after the last step, because that may have blocked the thread.
+    /// late.
     pub(super) async fn cancel_if_lost<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
         let steps = poll_fn(|context| match self.is_held() {
@@ -148,7 +148,7 @@ impl LockGuard {
         });
         tokio::select! {
             biased;
-            result = steps => result.filter(|_| self.is_held()),
+            result = steps => result,
             () = self.lost() => None,
         }
     }

@@ -103,6 +103,18 @@ fn work_whose_last_step_outlasts_the_lease_has_lost_the_lock() {
     }
 }
 
+/// The lock delay protects work that may still run. Complete work does not need it.
+#[test]
+fn complete_work_ends_the_lock_delay_also_if_it_was_late() {
+    let (mut executor, cluster, client) = setup();
+    let world = executor.world.clone();
+    let work = async move |_| world.suspend(ms(3_000));
+    let result = executor.block_on(lock(&client).lock_delay(ms(3_600_000)).with_lock(work));
+    assert_eq!(result, Err(ClientError::LockLost));
+    executor.run_for(ms(60_000));
+    assert!(cluster.holder("a").is_none());
+}
+
 #[test]
 fn the_result_of_complete_work_is_returned_though_the_cluster_is_gone() {
     let (mut executor, cluster, client) = setup();
