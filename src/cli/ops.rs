@@ -141,9 +141,12 @@ pub async fn try_lock(args: TryLockArgs, client: &Client, output: Output) -> Res
         stop = signals.next() => return Ok(withdraw(client, &[args.name], &owner, hold, stop).await),
         answer = take(client, wanted, place, args.wait) => answer,
     };
-    if matches!(answer, Err(ClientError::Unknown { .. })) {
+    let was_lost_at_once = matches!(answer, Ok(Outcome::LockDoesNotExist | Outcome::InvalidOwner));
+    // An owner that is not new may have had the lock before. Then the delay protects its earlier work.
+    let may_stay_closed = was_lost_at_once && !is_new && !args.lock_delay.is_zero() && owner.session().is_none();
+    if may_stay_closed || matches!(answer, Err(ClientError::Unknown { .. })) {
         note(format_args!(
-            "owner {owner} may hold {} for up to {:?}; check with `kapu get`",
+            "owner {owner} may block {} for up to {:?}; check with `kapu get`. If no work of this owner runs, free it with `kapu unlock`",
             args.name,
             args.ttl.saturating_add(args.lock_delay)
         ));
@@ -152,7 +155,6 @@ pub async fn try_lock(args: TryLockArgs, client: &Client, output: Output) -> Res
     if outcome == Outcome::LockDoesNotExist && owner.session().is_some() {
         return Err(ClientError::NoSession(owner).into());
     }
-    let was_lost_at_once = matches!(outcome, Outcome::LockDoesNotExist | Outcome::InvalidOwner);
     let result = report(&args.name, Some(&owner), outcome, output);
     if is_new && (result.is_err() || was_lost_at_once) {
         // Nobody knows the owner, so nobody could unlock the lock, or end its lock delay.
