@@ -185,7 +185,7 @@ impl Authority {
         let mut folders = BTreeSet::from_iter(of_records.filter(|folder| folder.is_dir()));
         folders.insert(self.folder.clone());
         let epoch = date_time_ymd(1970, 1, 1);
-        let revoked = self.revoked(records, &folders)?.into_iter();
+        let revoked = self.revoked(records)?.into_iter();
         let revoked_certs = Vec::from_iter(revoked.map(|(serial, seconds)| RevokedCertParams {
             serial_number: serial.into(),
             revocation_time: epoch + Duration::from_secs(seconds).min(now),
@@ -210,8 +210,9 @@ impl Authority {
         Ok(())
     }
 
-    /// The serial numbers that the records or the lists in `folders` revoke, each with its time in seconds.
-    fn revoked(&self, records: &[Record], folders: &BTreeSet<PathBuf>) -> Result<BTreeMap<Vec<u8>, u64>, FileError> {
+    /// The serial numbers that the records or the last list revoke, each with its time in seconds. The copies of the
+    /// list do not count: the holder of a certificate may be able to write to its folder.
+    fn revoked(&self, records: &[Record]) -> Result<BTreeMap<Vec<u8>, u64>, FileError> {
         let (path, mut revoked) = (self.folder.join(RECORDS), BTreeMap::new());
         let without_zeros = |serial: &[u8]| Vec::from_iter(serial.iter().copied().skip_while(|&byte| byte == 0));
         for record in records {
@@ -219,7 +220,7 @@ impl Authority {
             revoked.insert(without_zeros(&hex::decode(&record.serial).map_err(at(&path))?), seconds);
         }
         let in_records = revoked.len();
-        for der in folders.iter().flat_map(|folder| lists_in(folder)) {
+        for der in lists_in(&self.folder) {
             let Ok((_, list)) = parse_x509_crl(&der) else { continue };
             if list.issuer().to_string() == self.name {
                 for entry in list.iter_revoked_certificates() {
@@ -244,13 +245,17 @@ impl Authority {
     /// The part of `ca.crl` that the other CAs have signed. Without it, their revoked certificates would be valid
     /// again.
     fn lists_of_other_cas(&self) -> String {
+        // The issuer of a list may be an intermediate CA, which is not in `ca.crt`.
+        if self.other_cas.is_empty() {
+            return String::new();
+        }
         let issuer = |pem: &str| {
             let der = CertificateRevocationListDer::from_pem_slice(pem.as_bytes()).ok()?;
             Some(parse_x509_crl(&der).ok()?.1.issuer().to_string())
         };
         let text = read_file(&self.folder.join(Tls::REVOKED)).unwrap_or_default();
         text.split_inclusive(END_OF_LIST)
-            .filter(|pem| issuer(pem).is_some_and(|issuer| self.other_cas.contains(&issuer)))
+            .filter(|pem| issuer(pem).is_some_and(|issuer| issuer != self.name))
             .map(|pem| pem.trim_start().to_owned() + "\n")
             .collect()
     }
@@ -394,5 +399,23 @@ mod tests {
             let der = CertificateRevocationListDer::from_pem_file(folder.path().join(Tls::REVOKED)).unwrap();
             assert_eq!(parse_x509_crl(&der).unwrap().1.iter_revoked_certificates().count(), 2);
         }
+    }
+
+    /// Symptom: a list that was put into the folder of a client got the certificate of a node revoked.
+    #[test]
+    fn a_list_in_the_folder_of_a_certificate_revokes_nothing() {
+        let folder = tempfile::tempdir().unwrap();
+        let authority = Authority::create(folder.path()).unwrap();
+        for name in ["victim", "thief"] {
+            authority.issue(name, &[], Duration::from_hours(1)).unwrap();
+        }
+        let path = folder.path().join(Tls::REVOKED);
+        let (records, list) = (authority.records().unwrap(), read_file(&path).unwrap());
+        authority.revoke("victim").unwrap();
+        authority.save(&records).unwrap();
+        replace(&path, &list).unwrap();
+        authority.revoke("thief").unwrap();
+        let der = CertificateRevocationListDer::from_pem_file(path).unwrap();
+        assert_eq!(parse_x509_crl(&der).unwrap().1.iter_revoked_certificates().count(), 1);
     }
 }

@@ -11,7 +11,7 @@ use clap::Subcommand;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{note, print};
 use crate::cli::seams::random_bytes;
-use crate::security::{ADMIN, FileError, TOKEN_PREFIX, Token, hash_token};
+use crate::security::{ADMIN, FileError, TOKEN_PREFIX, Tls, Token, hash_token};
 use authority::Authority;
 
 /// The name of the access file that `init` writes.
@@ -116,16 +116,19 @@ pub fn run(command: CertsCommand, node_name: &str) -> Result<Exit, Failure> {
         CertsCommand::Revoke { folder, name } => {
             let authority = Authority::open(&folder)?;
             authority.revoke(&name)?;
-            for other in authority.other_cas() {
-                note(format_args!(
-                    "WARNING: ca.crt also trusts {other}. A certificate that {name} has from that CA stays valid. Revoke it in the folder of \
-                     that CA too, and give the nodes a ca.crl with the newest list of each CA"
-                ));
+            let list = folder.join(Tls::REVOKED);
+            match authority.other_cas().first() {
+                None => format!(
+                    "Copy {} to the --tls-dir of each node. Until then, they still accept {name}.",
+                    list.display()
+                ),
+                Some(other) => format!(
+                    "ca.crt also trusts {other}. If {name} has a certificate of that CA, revoke it in the folder of that CA too.\n\
+                     Then give each node a ca.crl with the first list in {}, and the newest list of the other CA.\n\
+                     Do not copy this file as it is: its other list may be old, and would make revoked certificates valid again.",
+                    list.display()
+                ),
             }
-            format!(
-                "Copy {}/ca.crl to the --tls-dir of each node. Until then, they still accept {name}.",
-                folder.display()
-            )
         }
     };
     print(&format!("{advice}\n"))?;
