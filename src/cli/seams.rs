@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, RwLock};
 
 use rand::TryRng;
 use rand::rngs::SysRng;
@@ -15,8 +15,8 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::fail_stop::FailStop;
 use crate::cli::settings::ServeConfig;
 use crate::clock::{BoxFuture, SystemClock};
-use crate::env::{Env, TokioSpawn};
-use crate::limits::DESCRIPTORS_MIN;
+use crate::env::{Env, THREAD_LIMIT_ADVICE, TokioSpawn};
+use crate::limits::{DESCRIPTORS_MIN, THREADS_MIN};
 use crate::network::GrpcNetwork;
 use crate::server::descriptors_max;
 use crate::service::LockHandle;
@@ -85,6 +85,28 @@ pub fn check_descriptor_limit() -> Result<(), Failure> {
             ),
         )),
     }
+}
+
+/// Checks that this process may start enough threads for a node with `workers`. Otherwise a part of the node would wait
+/// for its thread forever. It starts them, because there are several kinds of limits.
+///
+/// # Errors
+/// [`Failure`] with the number of threads, and how to allow them.
+pub fn check_thread_limit(workers: usize) -> Result<(), Failure> {
+    let (needed, gate) = (workers + THREADS_MIN, RwLock::new(()));
+    let started = std::thread::scope(|scope| {
+        let closed = gate.write();
+        let start = |_| std::thread::Builder::new().spawn_scoped(scope, || drop(gate.read()));
+        let threads: Result<Vec<_>, _> = (0..needed).map(start).collect();
+        drop(closed);
+        // Unlike the end of the scope, a join waits until the system has ended the thread.
+        threads.map(|threads| threads.into_iter().for_each(|thread| drop(thread.join())))
+    });
+    started.map_err(|error| {
+        let message =
+            format_args!("cannot start the {needed} threads that a node needs: {error}. {THREAD_LIMIT_ADVICE}");
+        Failure::new(Exit::No, message)
+    })
 }
 
 /// Listens for clients until `stop` completes. The returned future serves the connections, and the requests

@@ -96,12 +96,15 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     logging::start(log_format, logging::FILTER_NODE, config.security.audit_log.as_deref())?;
     seams::raise_descriptor_limit();
     seams::check_descriptor_limit()?;
+    seams::check_thread_limit(config.threads)?;
     if !cfg!(feature = "otlp") && std::env::var_os("OTEL_EXPORTER_OTLP_ENDPOINT").is_some() {
         tracing::warn!("OTEL_EXPORTER_OTLP_ENDPOINT is set, but only a build with `--features otlp` sends traces");
     }
     #[cfg(feature = "otlp")]
     let _export = super::otlp::Export::start("kapu", Some(&config.node.client_address));
     let runtime = build_runtime(config.threads)?;
+    // Starts the thread for DNS lookups. At the limit of threads, a lookup would panic without it.
+    drop(runtime.spawn_blocking(|| ()));
     let result = runtime.block_on(async {
         // Subscribe before the watchdog does; otherwise `serve` could miss an early signal.
         let signals = Signals::catch()?;
@@ -116,7 +119,7 @@ fn build_runtime(threads: usize) -> Result<tokio::runtime::Runtime, Failure> {
         1 => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),
     };
-    // At the limit of threads, a DNS lookup panics unless the thread of an earlier one still exists.
+    // Keeps the thread for DNS lookups.
     builder.thread_keep_alive(Duration::MAX);
     let built = builder.worker_threads(threads).enable_all().build();
     built.map_err(|error| Failure::new(Exit::No, format_args!("cannot start a runtime: {error}")))

@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from nodes import LONG_MS, TIMEOUT, Cluster, environment, poll
+from nodes import LONG_MS, TIMEOUT, Cluster, Node, environment, free_address, poll
 
 pytestmark = pytest.mark.skipif(not shutil.which("prlimit") or not shutil.which("setpriv"), reason="needs util-linux")
 
@@ -33,12 +33,29 @@ def test_a_backup_waits_for_a_thread_and_the_node_continues(tmp_path):
             assert backup.wait(TIMEOUT) == 0
 
 
-def test_a_node_without_any_thread_says_so_and_ends(tmp_path):
-    """Symptom: it hung without any output."""
-    cluster = Cluster(tmp_path, [])
+def test_a_node_at_the_limit_resolves_the_name_of_a_new_peer(tmp_path):
+    """Symptom: its first DNS lookup needed a thread, and ended the node."""
+    peer_address = free_address()
+    cluster = Cluster(tmp_path, ["--peer-listen", peer_address, "--peers", f"1={peer_address}"], partitions=1)
+    node = cluster.nodes[0]
+    node.start(*AS_USER)
+    with cluster:
+        subprocess.run([*AS_USER, "prlimit", f"--pid={node.process.pid}", "--nproc=1:"], check=True)
+        address = free_address()
+        flags = ["--join", node.address, "--peer-listen", address, "--peer-advertise", address.replace("127.0.0.1", "localhost")]
+        cluster.nodes.append(newcomer := Node(tmp_path, 2, flags))
+        newcomer.start()
+        poll(lambda: node.process.poll() is not None or newcomer.is_ready())
+        assert node.process.poll() is None
+
+
+@pytest.mark.parametrize("limit", [1, 3, 6])
+def test_a_node_with_too_few_threads_says_so_and_ends(tmp_path, limit):
+    """Symptom: it hung without any output, or granted locks without the thread that saves them."""
+    cluster = Cluster(tmp_path, ["--threads", 2])
     node = cluster.nodes[0]
     try:
-        node.start(*AS_USER, "prlimit", "--nproc=1")
+        node.start(*AS_USER, "prlimit", f"--nproc={limit}")
         assert node.process.wait(TIMEOUT) == 1
         assert "Raise the limit of threads" in node.log.read_text()
     finally:

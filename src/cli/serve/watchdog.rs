@@ -19,7 +19,7 @@ const CHECKS: u32 = 10;
 /// Runs `work`, while another thread checks that it does not block for longer than [`STOP_MAX`] at a time.
 pub async fn guard<T>(work: impl Future<Output = T>) -> T {
     let (alive, is_alive) = watch::channel(());
-    // If the system has no resources for this thread, the start fails too, and reports that.
+    // The start has checked the limit of threads. If this one fails all the same, the node can run without it.
     #[expect(clippy::disallowed_methods, reason = "a task of the runtime could be blocked")]
     let _ = std::thread::Builder::new()
         .name("watchdog".to_owned())
