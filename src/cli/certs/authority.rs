@@ -43,7 +43,7 @@ struct Record {
 pub struct Authority {
     folder: PathBuf,
     issuer: Issuer<'static, KeyPair>,
-    name: String,
+    certificate: CertificateDer<'static>,
     /// The names of the other CAs in `ca.crt`. There is one while a CA is replaced.
     other_cas: BTreeSet<String>,
     /// Other commands wait until this one has changed the records.
@@ -100,7 +100,7 @@ impl Authority {
         Ok(Self {
             folder: folder.to_owned(),
             issuer: Issuer::from_ca_cert_der(own, key).map_err(at(&ca_path))?,
-            name: subject(own).unwrap_or_default(),
+            certificate: own.clone(),
             other_cas: others.iter().filter_map(subject).collect(),
             _lock: lock,
         })
@@ -184,8 +184,9 @@ impl Authority {
         let of_records = records.iter().map(|record| self.folder.join(&record.name));
         let mut folders = BTreeSet::from_iter(of_records.filter(|folder| folder.is_dir()));
         folders.insert(self.folder.clone());
+        let earlier = self.own_lists(&folders);
         let epoch = date_time_ymd(1970, 1, 1);
-        let revoked = self.revoked(records)?.into_iter();
+        let revoked = self.revoked(records, &earlier)?.into_iter();
         let revoked_certs = Vec::from_iter(revoked.map(|(serial, seconds)| RevokedCertParams {
             serial_number: serial.into(),
             revocation_time: epoch + Duration::from_secs(seconds).min(now),
@@ -193,7 +194,7 @@ impl Authority {
             invalidity_date: None,
         }));
         // Nodes refuse a list with a lower number, and the last list may come from a clock that was ahead.
-        let last = folders.iter().filter_map(|folder| list_number_in(folder)).max();
+        let last = earlier.iter().filter_map(|der| number_of(der)).max();
         let number = last.map_or(0, |last| last.saturating_add(1));
         let params = CertificateRevocationListParams {
             this_update: epoch + now - BACKDATED,
@@ -204,15 +205,32 @@ impl Authority {
             key_identifier_method: KeyIdMethod::Sha256,
         };
         let lists = params.signed_by(&self.issuer)?.pem()? + &self.lists_of_other_cas();
-        for folder in folders {
-            replace(&folder.join(Tls::REVOKED), &lists)?;
-        }
-        Ok(())
+        // A folder that cannot be written must not keep the list from the others.
+        let write = |folder: &PathBuf| replace(&folder.join(Tls::REVOKED), &lists);
+        Ok(folders.iter().map(write).fold(Ok(()), Result::and)?)
     }
 
-    /// The serial numbers that the records or the last list revoke, each with its time in seconds. The copies of the
-    /// list do not count: the holder of a certificate may be able to write to its folder.
-    fn revoked(&self, records: &[Record]) -> Result<BTreeMap<Vec<u8>, u64>, FileError> {
+    /// The lists in `folders` that this CA has signed. The holder of a certificate may be able to write to its folder.
+    fn own_lists(&self, folders: &BTreeSet<PathBuf>) -> BTreeSet<Vec<u8>> {
+        let paths = folders.iter().map(|folder| folder.join(Tls::REVOKED));
+        let files = paths.filter(|path| path.is_file());
+        let lists = files.filter_map(|path| CertificateRevocationListDer::pem_file_iter(path).ok());
+        let mut lists = BTreeSet::from_iter(
+            lists
+                .flat_map(|lists| lists.map_while(Result::ok))
+                .map(|der| der.to_vec()),
+        );
+        lists.retain(|der| self.has_signed(der));
+        lists
+    }
+
+    fn has_signed(&self, list: &[u8]) -> bool {
+        let (_, ca) = parse_x509_certificate(&self.certificate).expect("`open` has parsed it");
+        parse_x509_crl(list).is_ok_and(|(_, list)| list.verify_signature(ca.public_key()).is_ok())
+    }
+
+    /// The serial numbers that the records or the `earlier` lists revoke, each with its time in seconds.
+    fn revoked(&self, records: &[Record], earlier: &BTreeSet<Vec<u8>>) -> Result<BTreeMap<Vec<u8>, u64>, FileError> {
         let (path, mut revoked) = (self.folder.join(RECORDS), BTreeMap::new());
         let without_zeros = |serial: &[u8]| Vec::from_iter(serial.iter().copied().skip_while(|&byte| byte == 0));
         for record in records {
@@ -220,13 +238,10 @@ impl Authority {
             revoked.insert(without_zeros(&hex::decode(&record.serial).map_err(at(&path))?), seconds);
         }
         let in_records = revoked.len();
-        for der in lists_in(&self.folder) {
-            let Ok((_, list)) = parse_x509_crl(&der) else { continue };
-            if list.issuer().to_string() == self.name {
-                for entry in list.iter_revoked_certificates() {
-                    let seconds = entry.revocation_date.timestamp().try_into().unwrap_or_default();
-                    revoked.entry(without_zeros(entry.raw_serial())).or_insert(seconds);
-                }
+        for (_, list) in earlier.iter().flat_map(|der| parse_x509_crl(der)) {
+            for entry in list.iter_revoked_certificates() {
+                let seconds = entry.revocation_date.timestamp().try_into().unwrap_or_default();
+                revoked.entry(without_zeros(entry.raw_serial())).or_insert(seconds);
             }
         }
         if revoked.len() > in_records {
@@ -249,13 +264,12 @@ impl Authority {
         if self.other_cas.is_empty() {
             return String::new();
         }
-        let issuer = |pem: &str| {
-            let der = CertificateRevocationListDer::from_pem_slice(pem.as_bytes()).ok()?;
-            Some(parse_x509_crl(&der).ok()?.1.issuer().to_string())
+        let is_foreign = |pem: &&str| {
+            CertificateRevocationListDer::from_pem_slice(pem.as_bytes()).is_ok_and(|der| !self.has_signed(&der))
         };
         let text = read_file(&self.folder.join(Tls::REVOKED)).unwrap_or_default();
         text.split_inclusive(END_OF_LIST)
-            .filter(|pem| issuer(pem).is_some_and(|issuer| issuer != self.name))
+            .filter(is_foreign)
             .map(|pem| pem.trim_start().to_owned() + "\n")
             .collect()
     }
@@ -273,16 +287,8 @@ impl Authority {
     }
 }
 
-/// The revocation lists in `folder` that can be read. While a CA is replaced, there are two.
-fn lists_in(folder: &Path) -> impl Iterator<Item = CertificateRevocationListDer<'static>> + use<> {
-    let lists = CertificateRevocationListDer::pem_file_iter(folder.join(Tls::REVOKED));
-    lists.into_iter().flatten().map_while(Result::ok)
-}
-
-/// The highest number of the revocation lists in `folder`.
-fn list_number_in(folder: &Path) -> Option<u64> {
-    let number = |der: CertificateRevocationListDer<'_>| parse_x509_crl(&der).ok()?.1.crl_number()?.try_into().ok();
-    lists_in(folder).filter_map(number).max()
+fn number_of(list: &[u8]) -> Option<u64> {
+    parse_x509_crl(list).ok()?.1.crl_number()?.try_into().ok()
 }
 
 /// The hosts of the certificate in `folder`; `None` if it has none, or cannot be read.
@@ -333,6 +339,15 @@ fn invalid(message: String) -> Failure {
 mod tests {
     use super::*;
 
+    fn first_list_in(folder: &Path) -> CertificateRevocationListDer<'static> {
+        CertificateRevocationListDer::from_pem_file(folder.join(Tls::REVOKED)).unwrap()
+    }
+
+    fn revocations_in(folder: &Path) -> usize {
+        let der = first_list_in(folder);
+        parse_x509_crl(&der).unwrap().1.iter_revoked_certificates().count()
+    }
+
     /// Symptom: after one list from a clock that was ahead, the nodes refused all later revocations.
     #[test]
     fn the_number_of_the_revocation_list_rises_even_if_the_clock_goes_back() {
@@ -347,10 +362,10 @@ mod tests {
             .unwrap();
         replace(&path, &(earlier_list + &read_file(&path).unwrap())).unwrap();
         authority.revoke("thief").unwrap();
-        assert_eq!(list_number_in(folder.path()), Some(millis(tomorrow) + 1));
+        assert_eq!(number_of(&first_list_in(folder.path())), Some(millis(tomorrow) + 1));
         std::fs::remove_file(path).unwrap();
         authority.revoke("thief").unwrap();
-        assert_eq!(list_number_in(folder.path()), Some(millis(tomorrow) + 2));
+        assert_eq!(number_of(&first_list_in(folder.path())), Some(millis(tomorrow) + 2));
     }
 
     /// Symptom: during a change of the CA, a revocation removed the list of the other CA. Running nodes refused the new
@@ -391,31 +406,45 @@ mod tests {
         for name in ["first", "second"] {
             authority.issue(name, &[], Duration::from_hours(1)).unwrap();
         }
-        let old_records = authority.records().unwrap();
+        let path = folder.path().join(Tls::REVOKED);
+        let (old_records, old_list) = (authority.records().unwrap(), read_file(&path).unwrap());
         authority.revoke("first").unwrap();
         authority.save(&old_records).unwrap();
+        replace(&path, &old_list).unwrap();
         for _ in 0..2 {
             authority.revoke("second").unwrap();
-            let der = CertificateRevocationListDer::from_pem_file(folder.path().join(Tls::REVOKED)).unwrap();
-            assert_eq!(parse_x509_crl(&der).unwrap().1.iter_revoked_certificates().count(), 2);
+            assert_eq!(revocations_in(folder.path()), 2);
         }
     }
 
     /// Symptom: a list that was put into the folder of a client got the certificate of a node revoked.
     #[test]
-    fn a_list_in_the_folder_of_a_certificate_revokes_nothing() {
-        let folder = tempfile::tempdir().unwrap();
-        let authority = Authority::create(folder.path()).unwrap();
+    fn a_list_that_another_key_has_signed_does_not_count() {
+        let [own, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [authority, mut forger] = [&own, &other].map(|folder| Authority::create(folder.path()).unwrap());
         for name in ["victim", "thief"] {
             authority.issue(name, &[], Duration::from_hours(1)).unwrap();
         }
-        let path = folder.path().join(Tls::REVOKED);
-        let (records, list) = (authority.records().unwrap(), read_file(&path).unwrap());
-        authority.revoke("victim").unwrap();
-        authority.save(&records).unwrap();
-        replace(&path, &list).unwrap();
+        forger.issuer = Issuer::from_ca_cert_der(&authority.certificate, new_key().unwrap()).unwrap();
+        let mut records = authority.records().unwrap();
+        records[0].revoked_at = Some(0);
+        let tomorrow = SystemClock.wall() + Duration::from_hours(24);
+        forger.publish_revoked(&records, tomorrow).unwrap();
+        let forged = read_file(&other.path().join(Tls::REVOKED)).unwrap();
+        replace(&own.path().join("thief").join(Tls::REVOKED), &forged).unwrap();
         authority.revoke("thief").unwrap();
-        let der = CertificateRevocationListDer::from_pem_file(path).unwrap();
-        assert_eq!(parse_x509_crl(&der).unwrap().1.iter_revoked_certificates().count(), 1);
+        assert_eq!(revocations_in(own.path()), 1);
+        assert!(number_of(&first_list_in(own.path())) < Some(millis(tomorrow)));
+    }
+
+    #[test]
+    fn a_folder_that_cannot_take_the_list_does_not_keep_it_from_the_others() {
+        let folder = tempfile::tempdir().unwrap();
+        let authority = Authority::create(folder.path()).unwrap();
+        let [first, last] = ["a", "z"].map(|name| authority.issue(name, &[], Duration::from_hours(1)).unwrap());
+        std::fs::remove_file(first.join(Tls::REVOKED)).unwrap();
+        std::fs::create_dir(first.join(Tls::REVOKED)).unwrap();
+        assert!(authority.revoke("a").is_err());
+        assert_eq!(revocations_in(&last), 1);
     }
 }

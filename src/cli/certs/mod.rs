@@ -11,7 +11,7 @@ use clap::Subcommand;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{note, print};
 use crate::cli::seams::random_bytes;
-use crate::security::{ADMIN, FileError, TOKEN_PREFIX, Tls, Token, hash_token};
+use crate::security::{ADMIN, FileError, TOKEN_PREFIX, Token, hash_token};
 use authority::Authority;
 
 /// The name of the access file that `init` writes.
@@ -87,7 +87,9 @@ pub struct Subject {
 /// [`Failure`] if an argument is invalid, or if a file cannot be read or written.
 pub fn run(command: CertsCommand, node_name: &str) -> Result<Exit, Failure> {
     let issue = |subject: &Subject, hosts: &[String]| {
-        let folder = Authority::open(&subject.folder)?.issue(&subject.name, hosts, subject.valid)?;
+        let authority = Authority::open(&subject.folder)?;
+        let folder = authority.issue(&subject.name, hosts, subject.valid)?;
+        warn_of_other_cas(&authority);
         Ok::<_, Failure>(folder.display().to_string())
     };
     let advice = match command {
@@ -116,23 +118,28 @@ pub fn run(command: CertsCommand, node_name: &str) -> Result<Exit, Failure> {
         CertsCommand::Revoke { folder, name } => {
             let authority = Authority::open(&folder)?;
             authority.revoke(&name)?;
-            let list = folder.join(Tls::REVOKED);
-            match authority.other_cas().first() {
-                None => format!(
-                    "Copy {} to the --tls-dir of each node. Until then, they still accept {name}.",
-                    list.display()
-                ),
-                Some(other) => format!(
-                    "ca.crt also trusts {other}. If {name} has a certificate of that CA, revoke it in the folder of that CA too.\n\
-                     Then give each node a ca.crl with the first list in {}, and the newest list of the other CA.\n\
-                     Do not copy this file as it is: its other list may be old, and would make revoked certificates valid again.",
-                    list.display()
-                ),
-            }
+            warn_of_other_cas(&authority);
+            let action = match authority.other_cas().is_empty() {
+                true => "Copy",
+                false => "The first list in ca.crl is new. Update the others, and then copy",
+            };
+            format!(
+                "{action} {}/ca.crl to the --tls-dir of each node. Until then, they still accept {name}.",
+                folder.display()
+            )
         }
     };
     print(&format!("{advice}\n"))?;
     Ok(Exit::Yes)
+}
+
+fn warn_of_other_cas(authority: &Authority) {
+    for other in authority.other_cas() {
+        note(format_args!(
+            "WARNING: ca.crt also trusts {other}. Its certificates can be revoked only in its own folder. Before you copy \
+             a ca.crl from here, put the newest list of that CA into it: an old list makes revoked certificates valid again"
+        ));
+    }
 }
 
 /// Creates `folder` with all files of a cluster, or not at all.
