@@ -143,7 +143,7 @@ pub async fn try_lock(args: TryLockArgs, client: &Client, output: Output) -> Res
     };
     let was_lost_at_once = matches!(answer, Ok(Outcome::LockDoesNotExist | Outcome::InvalidOwner));
     // An owner that is not new may have had the lock before. Then the delay protects its earlier work.
-    let may_stay_closed = was_lost_at_once && !is_new && !args.lock_delay.is_zero() && owner.session().is_none();
+    let may_stay_closed = matches!(answer, Ok(Outcome::InvalidOwner)) && !is_new && !args.lock_delay.is_zero();
     if may_stay_closed || matches!(answer, Err(ClientError::Unknown { .. })) {
         note(format_args!(
             "owner {owner} may block {} for up to {:?}; check with `kapu get`. If no work of this owner runs, free it with `kapu unlock`",
