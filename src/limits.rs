@@ -353,8 +353,8 @@ pub const PEER_CONNECTIONS_MAX: usize = 512;
 /// The lowest descriptor limit with which `kapu serve` starts. It is enough for a cluster of three nodes. A larger
 /// cluster needs more, because each peer takes about four descriptors.
 pub const DESCRIPTORS_MIN: usize = 96;
-/// `kapu serve` starts only if the system allows this many threads besides the workers. About half of them run all
-/// the time; the others are for snapshots and backups.
+/// `kapu serve` starts only if the system allows this many further threads besides the workers. About half of them run
+/// all the time; the others are for snapshots and backups.
 pub const THREADS_MIN: usize = 16;
 /// The file descriptors that are reserved for peer connections, files, listeners and the runtime.
 pub const DESCRIPTORS_RESERVED: usize = 2 * PEER_CONNECTIONS_MAX;

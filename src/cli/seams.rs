@@ -104,7 +104,7 @@ pub fn check_thread_limit(workers: usize) -> Result<(), Failure> {
     });
     started.map_err(|error| {
         let message =
-            format_args!("cannot start the {needed} threads that a node needs: {error}. {THREAD_LIMIT_ADVICE}");
+            format_args!("cannot start the {needed} further threads that a node needs: {error}. {THREAD_LIMIT_ADVICE}");
         Failure::new(Exit::No, message)
     })
 }

@@ -103,8 +103,13 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     #[cfg(feature = "otlp")]
     let _export = super::otlp::Export::start("kapu", Some(&config.node.client_address));
     let runtime = build_runtime(config.threads)?;
-    // Starts the thread for DNS lookups. At the limit of threads, a lookup would panic without it.
-    drop(runtime.spawn_blocking(|| ()));
+    // DNS lookups use the blocking threads of tokio. At the limit of threads, a lookup panics if there is no such
+    // thread. If there is one, it only waits.
+    drop(runtime.spawn_blocking(|| {
+        loop {
+            std::thread::park();
+        }
+    }));
     let result = runtime.block_on(async {
         // Subscribe before the watchdog does; otherwise `serve` could miss an early signal.
         let signals = Signals::catch()?;
@@ -119,8 +124,6 @@ fn build_runtime(threads: usize) -> Result<tokio::runtime::Runtime, Failure> {
         1 => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),
     };
-    // Keeps the thread for DNS lookups.
-    builder.thread_keep_alive(Duration::MAX);
     let built = builder.worker_threads(threads).enable_all().build();
     built.map_err(|error| Failure::new(Exit::No, format_args!("cannot start a runtime: {error}")))
 }

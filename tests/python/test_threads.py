@@ -1,5 +1,6 @@
 """A node at the limit of threads that its system has set."""
 
+import contextlib
 import os
 import shutil
 import subprocess
@@ -15,38 +16,45 @@ NOBODY = ["setpriv", "--reuid=65534", "--inh-caps=+dac_override", "--ambient-cap
 AS_USER = NOBODY if os.geteuid() == 0 else []
 
 
+@contextlib.contextmanager
+def no_new_threads(node):
+    # Only a process with the same user ids may change the limits.
+    limit = [*AS_USER, "prlimit", f"--pid={node.process.pid}"]
+    before = subprocess.check_output([*limit, "--nproc", "--noheadings", "--output=SOFT"], text=True).strip()
+    subprocess.run([*limit, "--nproc=1:"], check=True)
+    yield
+    subprocess.run([*limit, f"--nproc={before}:"], check=True)
+
+
 def test_a_backup_waits_for_a_thread_and_the_node_continues(tmp_path):
     """Symptom: a backup, or a snapshot for a stopped node, ended one node after the other."""
     cluster = Cluster(tmp_path, [], partitions=1)
     node = cluster.nodes[0]
     node.start(*AS_USER)
+    command = [os.environ["KAPU_BINARY"], "backup", tmp_path / "backup", "--endpoints", node.address]
     with cluster:
-        # Only a process with the same user ids may change the limits.
-        limit = [*AS_USER, "prlimit", f"--pid={node.process.pid}"]
-        before = subprocess.check_output([*limit, "--nproc", "--noheadings", "--output=SOFT"], text=True).strip()
-        subprocess.run([*limit, "--nproc=1:"], check=True)
-        command = [os.environ["KAPU_BINARY"], "backup", tmp_path / "backup", "--endpoints", node.address]
-        with subprocess.Popen(command, env=environment()) as backup:
+        with no_new_threads(node):
+            backup = subprocess.Popen(command, env=environment())
             poll(lambda: node.is_ready() and "cannot start the thread kapu-backup" in node.log.read_text())
             assert node.post("/v1/lock", resource="a", owner="x", ttl_ms=LONG_MS).ok
-            subprocess.run([*limit, f"--nproc={before}:"], check=True)
-            assert backup.wait(TIMEOUT) == 0
+        assert backup.wait(TIMEOUT) == 0
 
 
-def test_a_node_at_the_limit_resolves_the_name_of_a_new_peer(tmp_path):
+def test_the_lookup_of_a_new_peer_waits_for_a_thread(tmp_path):
     """Symptom: its first DNS lookup needed a thread, and ended the node."""
     peer_address = free_address()
     cluster = Cluster(tmp_path, ["--peer-listen", peer_address, "--peers", f"1={peer_address}"], partitions=1)
     node = cluster.nodes[0]
     node.start(*AS_USER)
     with cluster:
-        subprocess.run([*AS_USER, "prlimit", f"--pid={node.process.pid}", "--nproc=1:"], check=True)
         address = free_address()
         flags = ["--join", node.address, "--peer-listen", address, "--peer-advertise", address.replace("127.0.0.1", "localhost")]
         cluster.nodes.append(newcomer := Node(tmp_path, 2, flags))
-        newcomer.start()
-        poll(lambda: node.process.poll() is not None or newcomer.is_ready())
-        assert node.process.poll() is None
+        with no_new_threads(node):
+            newcomer.start()
+            poll(lambda: node.process.poll() is not None or "is not connected" in node.log.read_text())
+            assert node.process.poll() is None
+        poll(newcomer.is_ready)
 
 
 @pytest.mark.parametrize("limit", [1, 3, 6])
