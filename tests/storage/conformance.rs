@@ -1,6 +1,6 @@
 //! Runs the conformance suite with all stores.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::thread::{self, ThreadId};
 
 use kapu::clock::BoxFuture;
@@ -26,6 +26,8 @@ fn the_log_in_memory_conforms() {
 enum Flaw {
     /// It completes a call with several writes before it has stored the last one.
     CompletesEarly,
+    /// It keeps the completion of every second call, and calls it after that of the next call.
+    SwapsCompletions(Mutex<Option<Completion>>),
     /// A compaction overtakes each read of another thread than this one, which then gets no entries and no error.
     HidesCompactions(ThreadId),
 }
@@ -44,7 +46,17 @@ impl LogStore for FlawedLog {
         if matches!(self.flaw, Flaw::CompletesEarly) && writes.len() > 1 {
             writes.pop();
         }
-        self.log.write(writes, done);
+        let Flaw::SwapsCompletions(kept) = &self.flaw else {
+            return self.log.write(writes, done);
+        };
+        let mut kept = kept.lock().unwrap();
+        if let Some(earlier) = kept.take() {
+            self.log.write(writes, done);
+            earlier();
+        } else {
+            self.log.write(writes, Box::new(|| ()));
+            *kept = Some(done);
+        }
     }
 
     fn read(&self, partition: PartitionId, first: Index, last: Index, max: usize) -> Result<Vec<Entry>, StorageError> {
@@ -76,6 +88,12 @@ fn check_log_with(flaw: Flaw) {
 #[should_panic(expected = "a call has completed before all its writes")]
 fn a_log_that_completes_a_call_before_its_last_write_does_not_conform() {
     check_log_with(Flaw::CompletesEarly);
+}
+
+#[test]
+#[should_panic(expected = "in the order in which they were given")]
+fn a_log_that_completes_its_calls_in_another_order_does_not_conform() {
+    check_log_with(Flaw::SwapsCompletions(Mutex::default()));
 }
 
 #[test]
