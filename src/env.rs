@@ -73,8 +73,7 @@ fn start_thread(name: &str) -> io::Result<mpsc::Sender<BoxFuture<'static, ()>>> 
     Ok(sender)
 }
 
-/// To the node, this wait looks like a slow disk. It must not stop: snapshots need the most threads while another node
-/// is down, and all nodes usually have the same limit.
+/// To the node, this wait looks like a slow disk. ARCHITECTURE.md says why the node does not end.
 async fn run_when_a_thread_is_free(name: &str, future: BoxFuture<'static, ()>, error: io::Error) {
     static WAITING: AtomicUsize = AtomicUsize::new(0);
     if WAITING.fetch_add(1, Ordering::Relaxed) == 0 {

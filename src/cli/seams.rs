@@ -88,7 +88,7 @@ pub fn check_descriptor_limit() -> Result<(), Failure> {
 }
 
 /// Checks that this process may start enough threads for a node with `workers`. Otherwise a part of the node would wait
-/// for its thread forever. It starts them, because there are several kinds of limits.
+/// for its thread forever. The system has several kinds of limits, so this really starts the threads.
 ///
 /// # Errors
 /// [`Failure`] with the number of threads, and how to allow them.

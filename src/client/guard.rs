@@ -138,8 +138,7 @@ impl LockGuard {
         self.renewal = Some(self.held.client.renewals().add(&self.held));
     }
 
-    /// Runs `work` until it is complete or the lock is lost. Checks the lease before each step, because timers may be
-    /// late.
+    /// Runs `work` until it is complete or the lock is lost. Checks the lease before each step: timers may be late.
     pub(super) async fn cancel_if_lost<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
         let steps = poll_fn(|context| match self.is_held() {

@@ -1,7 +1,7 @@
 //! Measures the log engines with the same load: `cargo bench --bench log [SECONDS] [ROUNDS]`.
 //!
-//! Each group commit has one entry of each partition, and the partitions compact their logs now and then. The next
-//! commit begins when it is durable. Each round runs all engines in turn, so that other processes on
+//! Each group commit has one entry of each partition, and the partitions compact their logs now and then. A commit
+//! begins after the last one is durable. Each round runs all engines in turn, so that other processes on
 //! the machine affect all of them. The result is the median of all rounds. There are no limits: a slow machine is not a
 //! failure.
 

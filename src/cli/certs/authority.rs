@@ -205,7 +205,7 @@ impl Authority {
             key_identifier_method: KeyIdMethod::Sha256,
         };
         let lists = params.signed_by(&self.issuer)?.pem()? + &self.lists_of_other_cas();
-        // A folder that cannot be written must not keep the list from the others.
+        // If one folder cannot be written, the others still get the list.
         let write = |folder: &PathBuf| replace(&folder.join(Tls::REVOKED), &lists);
         Ok(folders.iter().map(write).fold(Ok(()), Result::and)?)
     }
