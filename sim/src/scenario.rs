@@ -151,10 +151,11 @@ async fn recover(cluster: &Cluster, options: &Options, workload: &Workload) -> (
 /// A watch must continue at the next leader. Returns the error.
 async fn check_watch_unless_snapshot(cluster: &Cluster, workload: &Workload) -> Option<String> {
     let snapshots = cluster.recorder().seen().snapshots;
-    match workload.check_watch(cluster.transfer(0)).await.err()? {
+    let error = workload.check_watch(cluster.transfer(0)).await.err()?;
+    match error.downcast_ref() {
         // A replica has no events from before its snapshot.
-        ClientError::Compacted if cluster.recorder().seen().snapshots != snapshots => None,
-        error => Some(format!("a watch in a healthy cluster: {error}")),
+        Some(ClientError::Compacted) if cluster.recorder().seen().snapshots != snapshots => None,
+        _ => Some(format!("a watch in a healthy cluster: {error}")),
     }
 }
 

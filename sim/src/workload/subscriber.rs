@@ -7,6 +7,7 @@
 //! Under faults, a gap is always allowed. So [`Workload::check_watch`] looks for needless gaps after the faults.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -142,12 +143,9 @@ impl Workload {
     /// next leader must report the grant, although the watcher asks it only afterwards.
     ///
     /// # Errors
-    /// [`ClientError::Compacted`] for a gap, or the error of a request. Ignores a gap if the check took more than half
-    /// of [`EVENTS_KEPT_FOR`]. Skips the check if the nodes have no room for the lock.
-    ///
-    /// # Panics
-    /// The watch reports another event, or none.
-    pub async fn check_watch(&self, transfer: impl Future) -> Result<(), ClientError> {
+    /// A request fails, or the watch reports another event, or none. A gap is [`ClientError::Compacted`]; it is ignored
+    /// if the check took more than half of [`EVENTS_KEPT_FOR`]. Skips the check if the nodes have no room for the lock.
+    pub async fn check_watch(&self, transfer: impl Future) -> Result<(), Box<dyn Error>> {
         let (actor, setting) = (self.observer(), &self.common.setting);
         let resource = (0..u32::MAX)
             .map(|number| Resource::new(&format!("watched-{number}")).expect("it is short"))
@@ -166,14 +164,17 @@ impl Workload {
         let event = tokio::select! {
             biased;
             event = watch.next() => event,
-            () = actor.pass(final_check::TIMEOUT) => panic!("the grant of {resource} was not reported"),
+            () = actor.pass(final_check::TIMEOUT) => return Err(format!("the grant of {resource} was not reported").into()),
         };
         // The nodes may have dropped the events by now. Half of the time is a margin for their clocks.
         let is_late = setting.truth.now() - began >= EVENTS_KEPT_FOR / 2;
         if is_late && event == Err(ClientError::Compacted) {
             return Ok(());
         }
-        assert_eq!(event?.kind, EventKind::Granted, "the first event of {resource}");
+        let kind = event?.kind;
+        if kind != EventKind::Granted {
+            return Err(format!("the first event of {resource} is {kind:?}, and not its grant").into());
+        }
         actor.note("watches_checked");
         Ok(())
     }
