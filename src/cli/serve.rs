@@ -168,37 +168,26 @@ async fn serve(config: ServeConfig, mut signals: Signals, with_parent: bool) -> 
     let rivals = rivals::watch(node.handle(), &config.data_dir, credentials.clone(), &warnings);
     // Fused, because it is polled again after the stop, also if it has completed here.
     let mut failed = pin!(node.failed().fuse());
-    let mut has_signal = false;
     let result = tokio::select! {
         biased;
         failure = &mut failed => ended(failure),
         failure = rivals => Err(failure),
         never = start::settle(&node, &config, &credentials) => match never {},
-        _ = signals.next() => {
-            has_signal = true;
-            Ok(Exit::Yes)
-        }
+        _ = signals.next() => Ok(Exit::Yes),
         () = parent_gone => Ok(Exit::Yes),
     };
-    stop(clients, node, signals, has_signal).await;
+    stop(clients, node, signals).await;
     let exit = result?;
     // The node can also fail during the stop.
     failed.now_or_never().map_or(Ok(exit), ended)
 }
 
-/// Stops the node, but gives up after [`STOP_MAX`] or at the second signal. `has_signal` is false if the stop has
-/// another cause.
-async fn stop(clients: Clients, node: Node, mut signals: Signals, has_signal: bool) {
+/// Stops the node, but gives up after [`STOP_MAX`] or at the second signal.
+async fn stop(clients: Clients, node: Node, mut signals: Signals) {
     tracing::info!("this node is stopping");
-    let second_signal = async {
-        if !has_signal {
-            signals.next().await;
-        }
-        signals.next().await
-    };
     tokio::select! {
         biased;
-        _ = second_signal => note("second signal: stopping immediately"),
+        () = signals.second() => note("second signal: stopping immediately"),
         () = SystemClock.sleep(STOP_MAX) => note(format_args!(
             "the stop took longer than {STOP_MAX:?}; exiting now. No acknowledged request is lost. Check whether the disk hangs (`dmesg`)"
         )),

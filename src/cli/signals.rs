@@ -2,9 +2,16 @@
 //!
 //! SIGHUP is not handled if it is ignored, so that `nohup kapu lock ..` works.
 
+use std::time::Duration;
+
 use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
 
 use crate::cli::exit::{Exit, Failure};
+use crate::clock::{Clock as _, SystemClock};
+
+/// A signal that comes this soon after the first one belongs to the same request. For example, `timeout` sends its
+/// signal to the process, and then to its group.
+const SAME_REQUEST_MAX: Duration = Duration::from_millis(500);
 
 /// A signal that stops `kapu`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +56,8 @@ pub struct Signals {
     hangup: Option<Stream>,
     /// Whether [`Signals::next`] has returned SIGINT or SIGTERM. SIGHUP may only ask a command to reload its settings.
     pub is_stopping: bool,
+    /// When [`Signals::next`] has returned its first signal.
+    first_at: Option<Duration>,
 }
 
 impl Signals {
@@ -65,6 +74,7 @@ impl Signals {
                 false => Some(catch(SignalKind::hangup())?),
             },
             is_stopping: false,
+            first_at: None,
         })
     }
 
@@ -86,7 +96,19 @@ impl Signals {
             () = received(&mut self.hangup) => Stop::Hangup,
         };
         self.is_stopping |= stop != Stop::Hangup;
+        self.first_at.get_or_insert_with(|| SystemClock.now());
         stop
+    }
+
+    /// Waits for the second request to stop. The first one may have come before this call, or may still come.
+    pub async fn second(&mut self) {
+        loop {
+            let first_at = self.first_at;
+            self.next().await;
+            if first_at.is_some_and(|first_at| SystemClock.now() > first_at + SAME_REQUEST_MAX) {
+                return;
+            }
+        }
     }
 }
 

@@ -114,7 +114,7 @@ pub async fn run(args: DevArgs, log_format: LogFormat) -> Result<Exit, Failure> 
     if matches!(data, DataDir::Kept(_)) {
         tokio::select! {
             biased;
-            _ = signals.next() => note("second signal: killing the nodes"),
+            () = signals.second() => note("second signal: killing the nodes"),
             () = nodes.stop(STOP_MAX) => {}
         }
     }
