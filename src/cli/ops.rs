@@ -139,7 +139,7 @@ pub async fn try_lock(args: TryLockArgs, client: &Client, output: Output) -> Res
     let answer = tokio::select! {
         biased;
         stop = signals.next() => return Ok(withdraw(client, &[args.name], &owner, hold, stop).await),
-        answer = take(client, wanted, place, args.wait) => answer,
+        answer = take(client, wanted, is_new, place, args.wait) => answer,
     };
     let was_lost_at_once = matches!(answer, Ok(Outcome::LockDoesNotExist | Outcome::InvalidOwner));
     // An owner that is not new may have had the lock before. Then the delay protects its earlier work.
@@ -164,20 +164,43 @@ pub async fn try_lock(args: TryLockArgs, client: &Client, output: Output) -> Res
 }
 
 /// Requests the lock until it is granted or `wait` is over. After that, it does not wait in the line any more.
-async fn take(client: &Client, wanted: Acquire, place: AcquisitionId, wait: Duration) -> Result<Outcome, ClientError> {
+async fn take(
+    client: &Client,
+    mut wanted: Acquire,
+    is_new_owner: bool,
+    place: AcquisitionId,
+    wait: Duration,
+) -> Result<Outcome, ClientError> {
     // An owner that has the lock already gets its hold.
-    let outcome = client.request_at_once(&wanted).await;
-    match outcome {
-        Ok(Outcome::Busy(_) | Outcome::Paused { .. }) if !wait.is_zero() => {}
-        Err(error) if error.is_retryable() && error.is_definite() && !wait.is_zero() => {}
+    let mut unconfirmed = Unconfirmed::default();
+    match client.request_at_once(&wanted, &mut unconfirmed).await {
+        outcome if wait.is_zero() => return outcome,
+        Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => {}
+        Ok(outcome) if has_ended_unconfirmed(&wanted, &outcome) => {}
+        Err(error) if error.is_retryable() && error.is_definite() => {}
         outcome => return outcome,
     }
+    if !is_new_owner {
+        // That hold may be older than this command. Then its delay protects earlier work, and must stay.
+        unconfirmed = Unconfirmed::default();
+    }
+    wanted.acquisition = place;
+    wait_in_line(client, wanted, wait, unconfirmed).await
+}
+
+/// Whether `wanted` got the lock, but its hold ended before the first extend.
+fn has_ended_unconfirmed(wanted: &Acquire, outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::LockDoesNotExist | Outcome::InvalidOwner) && wanted.owner.session().is_none()
+}
+
+async fn wait_in_line(
+    client: &Client,
+    waiting: Acquire,
+    wait: Duration,
+    mut unconfirmed: Unconfirmed,
+) -> Result<Outcome, ClientError> {
     let deadline = SystemClock.now_with_suspend().saturating_add(wait);
-    let waiting = Acquire {
-        acquisition: place,
-        ..wanted
-    };
-    let (mut last, mut unconfirmed) = (None, Unconfirmed::default());
+    let mut last = None;
     loop {
         let left = deadline.saturating_sub(SystemClock.now_with_suspend());
         if left.is_zero()
@@ -186,7 +209,7 @@ async fn take(client: &Client, wanted: Acquire, place: AcquisitionId, wait: Dura
             let leave = Command::Unlock {
                 resource: waiting.resource,
                 owner: waiting.owner,
-                hold: HoldId::Acquisition(place),
+                hold: HoldId::Acquisition(waiting.acquisition),
             };
             // If this fails, its place ends with the ttl.
             let _ = client.request(Request::Command(leave)).await;
@@ -199,8 +222,7 @@ async fn take(client: &Client, wanted: Acquire, place: AcquisitionId, wait: Dura
         match &outcome {
             Ok(Outcome::Waiting { .. }) => {}
             Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => SystemClock.sleep(BUSY_PAUSE.min(left)).await,
-            // The hold ended before it was confirmed.
-            Ok(Outcome::LockDoesNotExist | Outcome::InvalidOwner) if waiting.owner.session().is_none() => {}
+            Ok(outcome) if has_ended_unconfirmed(&waiting, outcome) => {}
             Err(error) if error.is_retryable() => {
                 if !matches!(last, Some(Err(_))) {
                     note(format_args!("trying again: {error}"));

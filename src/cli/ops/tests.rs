@@ -1,7 +1,14 @@
-//! Tests of the output and the exit code for each outcome.
+//! Tests of the output and the exit code for each outcome, and of the requests of `try-lock --wait`.
+
+use std::sync::{Arc, Mutex};
 
 use super::*;
-use crate::types::FencingToken;
+use crate::admin::AdminCaller;
+use crate::client::{CallOptions, Caller, ClientEnv};
+use crate::clock::BoxFuture;
+use crate::env::TokioSpawn;
+use crate::error::CallError;
+use crate::status::NodeStatus;
 
 fn answer(outcome: Outcome) -> Answer {
     let caller = Owner::new(b"me").unwrap();
@@ -118,4 +125,91 @@ fn busy_not_held_and_wrong_owner_are_a_no_and_the_rest_a_yes() {
     ];
     assert!(yes.into_iter().all(|outcome| answer(outcome).yes));
     assert!(no.into_iter().all(|outcome| !answer(outcome).yes));
+}
+
+/// A node that gives these outcomes in turn, and records the requests.
+struct Script {
+    outcomes: Vec<Outcome>,
+    requests: Mutex<Vec<Request>>,
+}
+
+impl AdminCaller for Script {
+    fn status(&self, _: &str, _: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
+        Box::pin(std::future::pending())
+    }
+}
+
+impl Caller for Script {
+    fn call(
+        &self,
+        _: &str,
+        _: CallOptions,
+        request: Request,
+        _: Duration,
+    ) -> BoxFuture<'static, Result<Outcome, CallError>> {
+        let mut requests = self.requests.lock().unwrap();
+        let outcome = self.outcomes[requests.len()].clone();
+        requests.push(request);
+        Box::pin(async { Ok(outcome) })
+    }
+}
+
+const TTL_MS: u64 = 1_000;
+
+fn locked(token: u64) -> Outcome {
+    Outcome::Locked {
+        fencing_token: FencingToken(token),
+        expires_in_ms: TTL_MS,
+        slot: 0,
+    }
+}
+
+/// Waits for a lock with a delay. The first grant ends before its extend; `between` follows, and then a second grant.
+/// Returns the requests.
+async fn lose_first_grant(is_new_owner: bool, between: &[Outcome]) -> Vec<Request> {
+    let extended = Outcome::Extended {
+        fencing_token: FencingToken(2),
+        expires_in_ms: TTL_MS,
+        waiters: 0,
+    };
+    let script = Arc::new(Script {
+        outcomes: [&[locked(1), Outcome::InvalidOwner], between, &[locked(2), extended]].concat(),
+        requests: Mutex::default(),
+    });
+    let env = ClientEnv {
+        caller: script.clone(),
+        clock: Arc::new(SystemClock),
+        spawn: Arc::new(TokioSpawn),
+        seed: 1,
+    };
+    let client = Client::new(env, ["node:1"]).unwrap();
+    let (name, owner) = (Resource::new("a").unwrap(), Owner::new(b"me").unwrap());
+    let wanted = Acquire {
+        lock_delay_ms: 60_000,
+        ..Acquire::new(name, owner, TTL_MS, AcquisitionId::default())
+    };
+    let outcome = take(&client, wanted, is_new_owner, AcquisitionId(5), Duration::MAX).await;
+    assert_eq!(outcome, Ok(locked(2)));
+    script.requests.lock().unwrap().clone()
+}
+
+fn unlocked_holds(requests: &[Request]) -> Vec<HoldId> {
+    let hold = |request: &Request| match request {
+        Request::Command(Command::Unlock { hold, .. }) => Some(*hold),
+        _ => None,
+    };
+    requests.iter().filter_map(hold).collect()
+}
+
+/// Symptom: the command ended with `invalid_owner` although its wait had just begun.
+#[tokio::test]
+async fn a_new_owner_frees_a_grant_that_has_ended_and_waits_on() {
+    let requests = lose_first_grant(true, &[Outcome::Unlocked]).await;
+    assert_eq!(unlocked_holds(&requests), [HoldId::Token(FencingToken(1))]);
+}
+
+#[tokio::test]
+async fn a_given_owner_waits_on_and_keeps_the_delay_of_its_first_hold() {
+    let requests = lose_first_grant(false, &[]).await;
+    assert_eq!(unlocked_holds(&requests), []);
 }

@@ -98,9 +98,13 @@ impl Client {
 
     /// One attempt without waiting. Confirms a grant.
     #[cfg(feature = "cli")]
-    pub(crate) async fn request_at_once(&self, wanted: &Acquire) -> Result<Outcome, ClientError> {
+    pub(crate) async fn request_at_once(
+        &self,
+        wanted: &Acquire,
+        unconfirmed: &mut Unconfirmed,
+    ) -> Result<Outcome, ClientError> {
         let answer = self.perform(&wanted.clone().into(), self.timeout()).await?;
-        let confirmed = self.confirm(wanted, answer, &mut Unconfirmed::default()).await;
+        let confirmed = self.confirm(wanted, answer, unconfirmed).await;
         Ok(confirmed.map_err(may_be_held)?.outcome)
     }
 
