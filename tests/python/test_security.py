@@ -296,6 +296,17 @@ def test_a_revoked_node_refuses_revoked_clients(tmp_path):
         assert "other nodes refuse its certificate" in admin.run(node, "status", "--check", code=1)
 
 
+def test_the_commands_for_certificates_warn_while_two_cas_are_trusted(tmp_path):
+    own, other = tmp_path / "own", tmp_path / "other"
+    for folder in own, other:
+        kapu("certs", "init", folder, "--nodes", "a")
+    assert "also trusts" not in kapu("certs", "client", own, "first") + kapu("certs", "revoke", own, "first")
+    (own / "ca.crt").write_text((own / "ca.crt").read_text() + (other / "ca.crt").read_text())
+    assert "also trusts" in kapu("certs", "client", own, "second")
+    advice = kapu("certs", "revoke", own, "second")
+    assert "also trusts" in advice and "Update the others" in advice
+
+
 def test_an_old_copy_of_the_ca_undoes_no_revocation(tmp_path):
     with SecureCluster(tmp_path, []) as cluster:
         node, user = cluster.nodes[0], cluster.with_certificate("user")

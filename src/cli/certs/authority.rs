@@ -397,6 +397,23 @@ mod tests {
         assert_eq!(lists_after_revoke(), (1, false));
     }
 
+    /// The certificate of an intermediate CA is not in `ca.crt`.
+    #[test]
+    fn a_revocation_keeps_the_list_of_an_intermediate_ca() {
+        let [own, root, intermediate] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        for folder in [&own, &root, &intermediate] {
+            let authority = Authority::create(folder.path()).unwrap();
+            authority.issue("thief", &[], Duration::from_hours(1)).unwrap();
+        }
+        let read = |folder: &Path, name| read_file(&folder.join(name)).unwrap();
+        for (other, name) in [(&root, Tls::CA), (&intermediate, Tls::REVOKED)] {
+            let both = read(own.path(), name) + &read(other.path(), name);
+            replace(&own.path().join(name), &both).unwrap();
+        }
+        Authority::open(own.path()).unwrap().revoke("thief").unwrap();
+        assert!(read(own.path(), Tls::REVOKED).contains(&read(intermediate.path(), Tls::REVOKED)));
+    }
+
     /// Symptom: after an old copy of the records was put back, the next revocation made revoked certificates valid
     /// again.
     #[test]
