@@ -9,11 +9,17 @@ import pytest
 
 from nodes import LONG_MS, TIMEOUT, Cluster, Node, environment, free_address, poll
 
-pytestmark = pytest.mark.skipif(not shutil.which("prlimit") or not shutil.which("setpriv"), reason="needs util-linux")
-
 # The limit does not apply to root. The other user keeps the access to the files of root.
 NOBODY = ["setpriv", "--reuid=65534", "--inh-caps=+dac_override", "--ambient-caps=+dac_override"]
 AS_USER = NOBODY if os.geteuid() == 0 else []
+
+
+@pytest.fixture(autouse=True)
+def needs_limits():
+    if not shutil.which("prlimit") or not shutil.which("setpriv"):
+        pytest.skip("needs util-linux")
+    if subprocess.run([*AS_USER, "true"]).returncode != 0:
+        pytest.skip("root may not change its user here")
 
 
 @contextlib.contextmanager
