@@ -12,7 +12,7 @@ use crate::cli::holder::{describe, describe_process, free, text_owner, withdraw}
 use crate::cli::lock::SharingArgs;
 use crate::cli::output::{Output, Report, add_field, note, printable};
 use crate::cli::signals::Signals;
-use crate::client::{Client, ClientError, Unconfirmed};
+use crate::client::{Client, ClientError, Outage, Unconfirmed};
 use crate::clock::{Clock as _, SystemClock, millis};
 use crate::lock::{Acquire, Command, HoldId, Holder, Outcome, Query, Request};
 use crate::types::{AcquisitionId, FencingToken, Info, InvalidInput, Owner, Resource};
@@ -172,8 +172,11 @@ async fn take(
     wait: Duration,
 ) -> Result<Outcome, ClientError> {
     // An owner that has the lock already gets its hold.
-    let mut unconfirmed = Unconfirmed::default();
-    match client.request_at_once(&wanted, &mut unconfirmed).await {
+    let (mut unconfirmed, mut outage) = (Unconfirmed::default(), Outage::default());
+    match outage
+        .measure(client, client.request_at_once(&wanted, &mut unconfirmed))
+        .await
+    {
         outcome if wait.is_zero() => return outcome,
         Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => {}
         Ok(outcome) if has_ended_unconfirmed(&wanted, &outcome) => {}
@@ -185,7 +188,7 @@ async fn take(
         unconfirmed = Unconfirmed::default();
     }
     wanted.acquisition = place;
-    wait_in_line(client, wanted, wait, unconfirmed).await
+    wait_in_line(client, wanted, wait, unconfirmed, outage).await
 }
 
 /// Whether `wanted` got the lock, but its hold ended before the first extend.
@@ -198,6 +201,7 @@ async fn wait_in_line(
     waiting: Acquire,
     wait: Duration,
     mut unconfirmed: Unconfirmed,
+    mut outage: Outage,
 ) -> Result<Outcome, ClientError> {
     let deadline = SystemClock.now_with_suspend().saturating_add(wait);
     let mut last = None;
@@ -218,7 +222,8 @@ async fn wait_in_line(
                 outcome => outcome,
             };
         }
-        let outcome = client.request_in_line(&waiting, left, &mut unconfirmed).await;
+        let request = client.request_in_line(&waiting, left, &mut unconfirmed);
+        let outcome = outage.measure(client, request).await;
         match &outcome {
             Ok(Outcome::Waiting { .. }) => {}
             Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => SystemClock.sleep(BUSY_PAUSE.min(left)).await,

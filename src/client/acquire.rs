@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::ClientError;
-use super::client::line::{Unconfirmed, WAIT_MAX};
+use super::client::line::{Outage, Unconfirmed, WAIT_MAX};
 use super::client::{Answer, Client};
 use super::guard::{Grant, HoldTime, LockGuard};
 use super::lease::Lease;
@@ -339,6 +339,7 @@ impl Acquisition {
         let deadline = self.client.now().saturating_add(wait);
         let mut backoff = Backoff::new(BUSY_PAUSE_MIN, BUSY_PAUSE_MAX);
         let mut waits = Backoff::new(FIRST_WAIT, WAIT_MAX);
+        let (client, mut outage) = (self.client.clone(), Outage::default());
         loop {
             let left = deadline.saturating_sub(self.client.now());
             // Without time left, a last attempt finds out whether the cluster is reachable, and whether the lock was
@@ -347,7 +348,7 @@ impl Acquisition {
                 Duration::ZERO => left,
                 left => self.client.pause(&mut waits).min(left),
             };
-            let answer = match self.request_and_confirm(wait, left).await {
+            let answer = match outage.measure(&client, self.request_and_confirm(wait, left)).await {
                 Err(error @ ClientError::Full(_)) if !left.is_zero() => {
                     self.pause_after(error, &mut waits, deadline).await;
                     continue;

@@ -108,7 +108,6 @@ impl ClientError {
     }
 
     /// The same error for a call that has made several requests within `total`.
-    #[cfg(feature = "node")]
     pub(super) const fn with_timeout(mut self, total: Duration) -> Self {
         if let Self::Unreachable { timeout, .. } | Self::NoLeader { timeout, .. } | Self::Overloaded { timeout, .. } =
             &mut self

@@ -199,6 +199,27 @@ fn a_refused_acquisition_sends_no_unlock() {
     assert!(cluster.lock().attempts.is_empty());
 }
 
+/// Symptom: after a wait of 40 s, the error said that the client had tried for 10 s.
+#[test]
+fn the_error_after_a_wait_names_the_time_since_the_last_reply() {
+    let (mut executor, cluster, client) = setup();
+    cluster.apply(&try_lock("a", "other", 3_600_000));
+    let world = executor.world.clone();
+    let lock = client.with_timeout(ms(1000)).lock("a").wait(ms(60_000));
+    let error = executor.block_on(async move {
+        let faults = async {
+            for health in [Health::Down, Health::Up, Health::Down] {
+                cluster.lock().health = vec![health; 3];
+                world.sleep(ms(15_000)).await;
+            }
+        };
+        tokio::join!(lock.acquire(), faults).0.map(|_| ()).unwrap_err()
+    });
+    // The second outage begins after 30 s. The request that fails first may have waited in line for some seconds.
+    let names = |seconds| error.to_string().contains(&format!("within {seconds}"));
+    assert!((30..36).any(names), "{error}");
+}
+
 #[test]
 fn a_dropped_acquisition_leaves_no_holder_wherever_it_stood() {
     for after_ms in 0..6 {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{Answer, Client};
 use crate::client::ClientError;
+use crate::clock::millis;
 use crate::limits::WAITER_TTL_MS_MAX;
 use crate::lock::{Acquire, Command, HoldId, Outcome, Request};
 use crate::types::FencingToken;
@@ -19,6 +20,28 @@ pub(in crate::client) const WAIT_MAX: Duration = Duration::from_secs(4);
 /// taken effect all the same. If the lease then ends, the lock stays closed, also for this acquisition.
 #[derive(Default)]
 pub(crate) struct Unconfirmed(Option<FencingToken>);
+
+/// The start of the requests of an acquisition that have failed in a row, because the cluster did not reply.
+#[derive(Default)]
+pub(crate) struct Outage(Option<Duration>);
+
+impl Outage {
+    /// Awaits `request`. Its error names the time of the whole outage, and not only that of this request.
+    pub(crate) async fn measure<T>(
+        &mut self,
+        client: &Client,
+        request: impl Future<Output = Result<T, ClientError>>,
+    ) -> Result<T, ClientError> {
+        let (since, start) = (self.0.take(), client.now());
+        request.await.map_err(|error| {
+            self.0 = error.is_retryable().then(|| since.unwrap_or(start));
+            match since {
+                Some(since) => error.with_timeout(Duration::from_millis(millis(client.now() - since))),
+                None => error,
+            }
+        })
+    }
+}
 
 impl Client {
     /// Frees the hold, if there is one. Call it before the next request of the acquisition.
