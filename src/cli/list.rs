@@ -78,9 +78,9 @@ pub async fn run(args: ListArgs, client: &Client, output: Output) -> Result<Exit
         if page.items.len() >= args.limit as usize
             && let Some(last) = last.filter(is_next_lock)
         {
-            // Users paste the hint into a shell. A name that needs no escapes is safe between single quotes.
+            // Users paste the hint into a shell. A name without escapes and single quotes is safe there.
             let name = &last.resource;
-            match name != listed.resource.as_str() && printable(name) == *name {
+            match name != listed.resource.as_str() && printable(name) == *name && !name.contains('\'') {
                 true => note(format_args!("there are more; continue with --after='{name}'")),
                 false => note("there are more; give a higher --limit to see them"),
             }

@@ -92,10 +92,13 @@ pub fn progress_end() {
 }
 
 /// A text of another user, such as the name of a lock. It may have line breaks or commands for terminals, which must
-/// not have an effect.
+/// not have an effect. Quotes stay as they are, so that JSON can be read.
 #[must_use]
 pub fn printable(text: &str) -> String {
-    text.escape_debug().to_string()
+    text.escape_debug()
+        .to_string()
+        .replace("\\\"", "\"")
+        .replace("\\'", "'")
 }
 
 /// Adds ` name=value` to a line, if there is a value.
@@ -145,6 +148,12 @@ mod tests {
         let sample = Sample { name: "a\"b" };
         assert_eq!(Output::Text.render(&sample), "the name is a\"b\n");
         assert_eq!(Output::Json.render(&sample), "{\"name\":\"a\\\"b\"}\n");
+    }
+
+    #[test]
+    fn a_printable_text_keeps_its_quotes_and_has_no_control_characters() {
+        assert_eq!(printable(r#"{"Who":"o'neil"}"#), r#"{"Who":"o'neil"}"#);
+        assert_eq!(printable("a\n\x1b\\\""), r#"a\n\u{1b}\\""#);
     }
 
     #[test]
