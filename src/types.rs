@@ -321,6 +321,12 @@ pub enum InvalidInput {
     /// The owner in an extension is a session.
     #[error("a lock of a session cannot be extended alone; extend the session itself, with the owner that opened it")]
     SessionExtension,
+    /// A forced release names a lock that only links the parts of a lease of etcd.
+    #[error(
+        "this lock only links the parts of a lease of etcd. Without it, other locks of the lease would end, and its client would not notice. \
+         End the lease with `etcdctl lease revoke ID`, or release the lock that you need by its own name"
+    )]
+    LeaseLink,
     /// The request has no known operation; a newer client may have sent it.
     #[error("the request has no operation that this node supports; the client may be newer than the node")]
     NoOperation,

@@ -85,6 +85,7 @@ fn encode_input(input: &InvalidInput) -> pb::InvalidInput {
         InvalidInput::ManyHolds(bytes) => (Kind::ManyHolds, bytes as u64),
         InvalidInput::SessionPartition(partition) => (Kind::SessionPartition, partition.0.into()),
         InvalidInput::SessionExtension => (Kind::SessionExtension, 0),
+        InvalidInput::LeaseLink => (Kind::LeaseLink, 0),
         InvalidInput::NoOperation => (Kind::NoOperation, 0),
         InvalidInput::Other => (Kind::Unspecified, 0),
     };
@@ -151,6 +152,7 @@ fn decode_input(input: pb::InvalidInput, limit: u64) -> InvalidInput {
         Kind::ManyHolds => InvalidInput::ManyHolds(length),
         Kind::SessionPartition => InvalidInput::SessionPartition(PartitionId(number)),
         Kind::SessionExtension => InvalidInput::SessionExtension,
+        Kind::LeaseLink => InvalidInput::LeaseLink,
         Kind::NoOperation => InvalidInput::NoOperation,
     }
 }

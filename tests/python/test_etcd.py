@@ -7,7 +7,7 @@ import pytest
 from etcd import lease_pb2, lease_pb2_grpc, lock_pb2, lock_pb2_grpc
 
 from kapu_client import partition_of
-from nodes import LONG_MS, TIMEOUT, Cluster, kapu, poll
+from nodes import LONG_MS, PARTITIONS, TIMEOUT, Cluster, kapu, poll
 
 
 def wait_for_held_locks(node, channel, name, count):
@@ -168,3 +168,22 @@ def test_the_error_of_a_keep_alive_names_its_lease(outage):
     requests = iter([lease_pb2.LeaseKeepAliveRequest(ID=300 + lost)])
     error = lease_pb2_grpc.LeaseStub(channel).LeaseKeepAlive(requests, timeout=TIMEOUT).exception()
     assert error.code() == grpc.StatusCode.UNAVAILABLE and error.details().startswith(f"lease {300 + lost:x}: ")
+
+
+def test_no_forced_release_makes_a_keep_alive_skip_a_lock(cluster, follower, name, partition):
+    """Symptom: after a forced release of a link, the lock expired while the keep-alives of its lease succeeded."""
+    home = (partition + 1) % PARTITIONS
+    lease = int(name[:12], 16) * PARTITIONS + home
+    session = f".session/{home}/lease/{lease:016x}"
+
+    def force(resource, code):
+        token = follower.holder(resource)["fencing_token"]
+        return kapu("force-release", resource, "--token", token, "--endpoints", follower.address, code=code)
+
+    with follower.channel() as channel:
+        lease_pb2_grpc.LeaseStub(channel).LeaseGrant(lease_pb2.LeaseGrantRequest(TTL=600, ID=lease), timeout=TIMEOUT)
+        lock_pb2_grpc.LockStub(channel).Lock(lock_pb2.LockRequest(name=name.encode(), lease=lease), timeout=TIMEOUT)
+    assert "etcdctl lease revoke" in force(f"{session}/{partition}", code=2)
+    assert follower.holder(f"{session}/{partition}")
+    assert f"owners end with {lease:016x}" in force(session, code=0)
+    assert follower.holder(name)["owner"].endswith(f"{lease:016x}")

@@ -609,6 +609,7 @@ pub mod invalid_input {
         BadIdentity = 11,
         SessionPartition = 12,
         SessionExtension = 13,
+        LeaseLink = 14,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -631,6 +632,7 @@ pub mod invalid_input {
                 Self::BadIdentity => "KIND_BAD_IDENTITY",
                 Self::SessionPartition => "KIND_SESSION_PARTITION",
                 Self::SessionExtension => "KIND_SESSION_EXTENSION",
+                Self::LeaseLink => "KIND_LEASE_LINK",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -650,6 +652,7 @@ pub mod invalid_input {
                 "KIND_BAD_IDENTITY" => Some(Self::BadIdentity),
                 "KIND_SESSION_PARTITION" => Some(Self::SessionPartition),
                 "KIND_SESSION_EXTENSION" => Some(Self::SessionExtension),
+                "KIND_LEASE_LINK" => Some(Self::LeaseLink),
                 _ => None,
             }
         }

@@ -59,8 +59,15 @@ impl LeaseId {
     /// The lease that a session with this name belongs to.
     #[must_use]
     pub fn of_session(name: &str) -> Option<Self> {
-        let (_, id) = name.split_once("/lease/")?;
+        let (_, id) = name.split_once("/lease/").filter(|(_, id)| id.len() == 16)?;
         u64::from_str_radix(id, 16).ok().map(Self)
+    }
+
+    /// Whether `name` is that of a link.
+    #[must_use]
+    pub fn is_link(name: &Resource) -> bool {
+        let parts = name.as_str().rsplit_once('/').filter(|_| name.is_session());
+        parts.is_some_and(|(home, partition)| Self::of_session(home).is_some() && partition.parse::<u32>().is_ok())
     }
 
     /// The owner of its session in a partition. The owners differ, so that the limit of locks for one owner does not

@@ -219,7 +219,7 @@ pub fn outcome() -> impl Strategy<Value = Outcome> {
 
 pub fn error() -> impl Strategy<Value = RequestError> {
     let input =
-        (0..15, any::<usize>(), any::<u64>(), any::<u32>()).prop_map(|(kind, length, ttl_ms, number)| match kind {
+        (0..16, any::<usize>(), any::<u64>(), any::<u32>()).prop_map(|(kind, length, ttl_ms, number)| match kind {
             0 => InvalidInput::EmptyResource,
             1 => InvalidInput::LongResource(length),
             2 => InvalidInput::EmptyOwner,
@@ -234,6 +234,7 @@ pub fn error() -> impl Strategy<Value = RequestError> {
             11 => InvalidInput::SessionPartition(PartitionId(number)),
             12 => InvalidInput::SessionExtension,
             13 => InvalidInput::Other,
+            14 => InvalidInput::LeaseLink,
             _ => InvalidInput::NoOperation,
         });
     let leader = (1..=u64::MAX, any::<u64>(), ".{0,30}").prop_map(|(node, term, address)| LeaderHint {
