@@ -3,14 +3,13 @@
 //! Each machine runs `kapu elect` with the same name. One of them is elected and runs the command; the others wait. If
 //! it loses the election, its command is stopped, and it becomes a candidate again.
 
-use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::holder::{report_waiting, text_owner, withdraw};
 use crate::cli::output::note;
-use crate::cli::signals::{Signals, Stop};
+use crate::cli::signals::{Signals, Stop, has_terminal};
 use crate::cli::work::{self, Times, WorkArgs};
 use crate::client::Client;
 use crate::lock::HoldId;
@@ -38,7 +37,7 @@ pub struct ElectArgs {
 pub async fn run(args: ElectArgs, client: &Client) -> Result<Exit, Failure> {
     args.work.check_delay();
     let mut signals = Signals::catch()?;
-    let has_terminal = std::io::stdin().is_terminal() || std::io::stderr().is_terminal();
+    let has_terminal = has_terminal();
     let names = [args.name.clone()];
     let times = Times {
         grace: args.work.grace,

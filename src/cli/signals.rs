@@ -2,6 +2,7 @@
 //!
 //! SIGHUP is not handled if it is ignored, so that `nohup kapu lock ..` works.
 
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
@@ -122,6 +123,11 @@ pub async fn received(signals: &mut Option<Stream>) {
         Some(signals) => drop(signals.recv().await),
         None => std::future::pending().await,
     }
+}
+
+/// Whether SIGHUP can mean that a terminal was closed. Ask at the start: a closed terminal does not count any more.
+pub fn has_terminal() -> bool {
+    std::io::stdin().is_terminal() || std::io::stderr().is_terminal()
 }
 
 /// Whether this process was started with `nohup` or the like. True if the system does not say: without a handler, the

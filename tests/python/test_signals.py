@@ -1,8 +1,19 @@
-"""A node that gets more than one signal to stop."""
+"""Which signals stop a node, and how fast."""
 
+import os
 import signal
 
-from nodes import TIMEOUT, Cluster, poll
+import pytest
+
+from nodes import LONG_MS, TIMEOUT, Cluster, poll
+
+
+@pytest.fixture(autouse=True)
+def without_nohup():
+    """A child inherits an ignored signal, but not a handler."""
+    before = signal.signal(signal.SIGHUP, lambda *_: None)
+    yield
+    signal.signal(signal.SIGHUP, before)
 
 
 def test_two_signals_at_the_same_time_are_one_request_to_stop(tmp_path):
@@ -24,3 +35,23 @@ def test_a_later_signal_ends_a_node_that_waits_for_its_peers(tmp_path):
         poll(lambda: node.process.terminate() or node.process.poll() is not None)
         assert node.process.returncode == 0
         assert "second signal: stopping immediately" in node.log.read_text()
+
+
+def test_a_node_without_files_to_reload_ignores_sighup(tmp_path):
+    """Symptom: a hook for logrotate stopped all nodes with the exit code 0, so systemd did not start them again."""
+    with Cluster(tmp_path, []) as cluster:
+        node = cluster.nodes[0]
+        node.reload()
+        assert node.post("/v1/lock", resource="a", owner="x", ttl_ms=LONG_MS).ok
+        assert node.is_ready() and "is stopping" not in node.log.read_text()
+
+
+def test_a_node_at_a_terminal_stops_at_sighup(tmp_path):
+    cluster = Cluster(tmp_path, [])
+    node, (master, terminal) = cluster.nodes[0], os.openpty()
+    node.start("sh", "-c", f'exec "$@" <{os.ttyname(terminal)}', "sh")
+    with cluster:
+        node.reload()
+        assert node.process.wait(TIMEOUT) == 0
+    os.close(master)
+    os.close(terminal)
