@@ -68,7 +68,12 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
         .nodes
         .iter()
         .filter(|row| (!row.reachable || row.waits_for.is_some()) && !row.drained);
-    let missing: Vec<_> = missing.map(|row| row.address.as_str()).collect();
+    // Before the founding, the addresses of other nodes are not known.
+    let name = |row: &NodeRow| match row.node {
+        Some(node) if row.address.is_empty() => format!("node {node}"),
+        _ => row.address.clone(),
+    };
+    let missing: Vec<_> = missing.map(name).collect();
     if args.check && !missing.is_empty() {
         note(format_args!(
             "check failed: these nodes are down, or report a problem: {}. The table shows why",

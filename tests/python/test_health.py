@@ -6,7 +6,7 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
-from nodes import TIMEOUT, Cluster, poll
+from nodes import TIMEOUT, Cluster, kapu, poll
 
 
 def test_a_follower_is_live_and_ready(follower):
@@ -40,3 +40,15 @@ def test_reflection_can_be_disabled(tmp_path):
         with pytest.raises(grpc.RpcError) as error:
             ProtoReflectionDescriptorDatabase(channel).get_services()
     assert error.value.code() == grpc.StatusCode.UNIMPLEMENTED
+
+
+def test_the_check_names_nodes_whose_addresses_are_not_known_yet(tmp_path):
+    """Symptom: before the founding, it listed empty addresses."""
+    cluster = Cluster(tmp_path, [], [], [])
+    first = cluster.nodes[0]
+    try:
+        first.start()
+        output = poll(lambda: kapu("status", "--check", "--endpoints", first.address, code=None), lambda text: "check failed" in text)
+        assert f"{first.address}, node 2, node 3." in output
+    finally:
+        cluster.kill()
