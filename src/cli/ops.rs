@@ -13,7 +13,7 @@ use crate::cli::lock::SharingArgs;
 use crate::cli::output::{Output, Report, add_field, note, printable};
 use crate::cli::signals::Signals;
 use crate::client::proxy::LeaseId;
-use crate::client::{Client, ClientError, Outage, Unconfirmed};
+use crate::client::{Client, ClientError, Earlier};
 use crate::clock::{Clock as _, SystemClock, millis};
 use crate::lock::{Acquire, Command, HoldId, Holder, Outcome, Query, Request};
 use crate::types::{AcquisitionId, FencingToken, Info, InvalidInput, Owner, Resource};
@@ -142,7 +142,7 @@ pub async fn try_lock(args: TryLockArgs, client: &Client, output: Output) -> Res
         stop = signals.next() => return Ok(withdraw(client, &[args.name], &owner, hold, stop).await),
         answer = take(client, wanted, is_new, place, args.wait) => answer,
     };
-    let was_lost_at_once = matches!(answer, Ok(Outcome::LockDoesNotExist | Outcome::InvalidOwner));
+    let has_ended_before_extend = matches!(answer, Ok(Outcome::LockDoesNotExist | Outcome::InvalidOwner));
     // An owner that is not new may have had the lock before. Then the delay protects its earlier work.
     let may_stay_closed = matches!(answer, Ok(Outcome::InvalidOwner)) && !is_new && !args.lock_delay.is_zero();
     if may_stay_closed || matches!(answer, Err(ClientError::Unknown { .. })) {
@@ -157,7 +157,7 @@ pub async fn try_lock(args: TryLockArgs, client: &Client, output: Output) -> Res
         return Err(ClientError::NoSession(owner).into());
     }
     let result = report(&args.name, Some(&owner), outcome, output);
-    if is_new && (result.is_err() || was_lost_at_once) {
+    if is_new && (result.is_err() || has_ended_before_extend) {
         // Nobody knows the owner, so nobody could unlock the lock, or end its lock delay.
         free(client, &[args.name], &owner, hold).await;
     }
@@ -172,12 +172,9 @@ async fn take(
     place: AcquisitionId,
     wait: Duration,
 ) -> Result<Outcome, ClientError> {
+    let mut earlier = Earlier::default();
     // An owner that has the lock already gets its hold.
-    let (mut unconfirmed, mut outage) = (Unconfirmed::default(), Outage::default());
-    match outage
-        .measure(client, client.request_at_once(&wanted, &mut unconfirmed))
-        .await
-    {
+    match client.request_at_once(&wanted, &mut earlier).await {
         outcome if wait.is_zero() => return outcome,
         Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => {}
         Ok(outcome) if has_ended_unconfirmed(&wanted, &outcome) => {}
@@ -185,11 +182,11 @@ async fn take(
         outcome => return outcome,
     }
     if !is_new_owner {
-        // That hold may be older than this command. Then its delay protects earlier work, and must stay.
-        unconfirmed = Unconfirmed::default();
+        // The first request may have returned an older hold of this owner. Its lock delay protects earlier work.
+        earlier.keep_lock_delay();
     }
     wanted.acquisition = place;
-    wait_in_line(client, wanted, wait, unconfirmed, outage).await
+    wait_in_line(client, wanted, wait, earlier).await
 }
 
 /// Whether `wanted` got the lock, but its hold ended before the first extend.
@@ -201,8 +198,7 @@ async fn wait_in_line(
     client: &Client,
     waiting: Acquire,
     wait: Duration,
-    mut unconfirmed: Unconfirmed,
-    mut outage: Outage,
+    mut earlier: Earlier,
 ) -> Result<Outcome, ClientError> {
     let deadline = SystemClock.now_with_suspend().saturating_add(wait);
     let mut last = None;
@@ -223,8 +219,7 @@ async fn wait_in_line(
                 outcome => outcome,
             };
         }
-        let request = client.request_in_line(&waiting, left, &mut unconfirmed);
-        let outcome = outage.measure(client, request).await;
+        let outcome = client.request_in_line(&waiting, left, &mut earlier).await;
         match &outcome {
             Ok(Outcome::Waiting { .. }) => {}
             Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => SystemClock.sleep(BUSY_PAUSE.min(left)).await,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::ClientError;
-use super::client::line::{Outage, Unconfirmed, WAIT_MAX};
+use super::client::line::{Earlier, WAIT_MAX};
 use super::client::{Answer, Client};
 use super::guard::{Grant, HoldTime, LockGuard};
 use super::lease::Lease;
@@ -291,7 +291,7 @@ impl LockBuilder {
             is_renewed: self.is_renewed,
             on_waiting: self.on_waiting,
             may_hold: false,
-            unconfirmed: Unconfirmed::default(),
+            earlier: Earlier::default(),
         };
         let guard = acquisition.run_to_end(self.wait).await?;
         if let Some(guard) = &guard {
@@ -314,7 +314,7 @@ struct Acquisition {
     on_waiting: Option<OnWaiting>,
     /// An attempt was sent that may have taken effect, or may still do so.
     may_hold: bool,
-    unconfirmed: Unconfirmed,
+    earlier: Earlier,
 }
 
 impl Acquisition {
@@ -339,7 +339,6 @@ impl Acquisition {
         let deadline = self.client.now().saturating_add(wait);
         let mut backoff = Backoff::new(BUSY_PAUSE_MIN, BUSY_PAUSE_MAX);
         let mut waits = Backoff::new(FIRST_WAIT, WAIT_MAX);
-        let (client, mut outage) = (self.client.clone(), Outage::default());
         loop {
             let left = deadline.saturating_sub(self.client.now());
             // Without time left, a last attempt finds out whether the cluster is reachable, and whether the lock was
@@ -348,7 +347,8 @@ impl Acquisition {
                 Duration::ZERO => left,
                 left => self.client.pause(&mut waits).min(left),
             };
-            let answer = match outage.measure(&client, self.request_and_confirm(wait, left)).await {
+            let (start, answer) = (self.client.now(), self.request_and_confirm(wait, left).await);
+            let answer = match self.earlier.note(start..self.client.now(), answer) {
                 Err(error @ ClientError::Full(_)) if !left.is_zero() => {
                     self.pause_after(error, &mut waits, deadline).await;
                     continue;
@@ -436,11 +436,9 @@ impl Acquisition {
     }
 
     async fn request_and_confirm(&mut self, wait: Duration, left: Duration) -> Result<Answer, ClientError> {
-        self.client
-            .free_unconfirmed(&self.wanted, &mut self.unconfirmed)
-            .await?;
+        self.client.free_unconfirmed(&self.wanted, &mut self.earlier).await?;
         let answer = self.request(wait, left).await?;
-        self.client.confirm(&self.wanted, answer, &mut self.unconfirmed).await
+        self.client.confirm(&self.wanted, answer, &mut self.earlier).await
     }
 
     /// One request, which may need several attempts, and may take `wait` if the lock is held. It ends soon after

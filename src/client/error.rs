@@ -108,7 +108,7 @@ impl ClientError {
     }
 
     /// The same error for a call that has made several requests within `total`.
-    pub(super) const fn with_timeout(mut self, total: Duration) -> Self {
+    pub(super) const fn with_elapsed(mut self, total: Duration) -> Self {
         if let Self::Unreachable { timeout, .. } | Self::NoLeader { timeout, .. } | Self::Overloaded { timeout, .. } =
             &mut self
         {

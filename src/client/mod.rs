@@ -61,7 +61,7 @@ mod watch;
 pub use acquire::{LockBuilder, Waiting};
 pub use caller::{CallOptions, Caller, OnForcedRelease};
 #[cfg(feature = "cli")]
-pub(crate) use client::line::{Outage, Unconfirmed};
+pub(crate) use client::line::Earlier;
 pub use client::{Client, ClientEnv};
 pub use error::ClientError;
 pub use grpc::GrpcCaller;

@@ -1,5 +1,6 @@
 //! The single requests of an acquisition: for a place in a line, and for the confirmation of a grant.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::{Answer, Client};
@@ -16,27 +17,35 @@ const WAIT_MIN: Duration = Duration::from_millis(100);
 /// third more than this time. The time is random, so that the waiters of a lock do not ask at the same moment.
 pub(in crate::client) const WAIT_MAX: Duration = Duration::from_secs(4);
 
-/// The last grant of an acquisition, if it has a lock delay and [`Client::confirm`] has failed. The extend may have
-/// taken effect all the same. If the lease then ends, the lock stays closed, also for this acquisition.
+/// What an acquisition remembers of its earlier requests.
 #[derive(Default)]
-pub(crate) struct Unconfirmed(Option<FencingToken>);
+pub(crate) struct Earlier {
+    /// The last grant, if it has a lock delay and [`Client::confirm`] has failed. The extend may have taken effect all
+    /// the same. If the lease then ends, the lock stays closed, also for this acquisition.
+    unconfirmed: Option<FencingToken>,
+    /// When the current series of retryable errors began. `None` after any other result.
+    outage_since: Option<Duration>,
+}
 
-/// The start of the requests of an acquisition that have failed in a row, because the cluster did not reply.
-#[derive(Default)]
-pub(crate) struct Outage(Option<Duration>);
+impl Earlier {
+    /// The next request will not free the last grant.
+    #[cfg(feature = "cli")]
+    pub(crate) const fn keep_lock_delay(&mut self) {
+        self.unconfirmed = None;
+    }
 
-impl Outage {
-    /// Awaits `request`. Its error names the time of the whole outage, and not only that of this request.
-    pub(crate) async fn measure<T>(
+    /// Notes the result of a request that ran during `time`. An error then names the time of the whole outage.
+    pub(in crate::client) fn note(
         &mut self,
-        client: &Client,
-        request: impl Future<Output = Result<T, ClientError>>,
-    ) -> Result<T, ClientError> {
-        let (since, start) = (self.0.take(), client.now());
-        request.await.map_err(|error| {
-            self.0 = error.is_retryable().then(|| since.unwrap_or(start));
+        time: Range<Duration>,
+        result: Result<Answer, ClientError>,
+    ) -> Result<Answer, ClientError> {
+        let since = self.outage_since.take();
+        result.map_err(|error| {
+            self.outage_since = error.is_retryable().then(|| since.unwrap_or(time.start));
             match since {
-                Some(since) => error.with_timeout(Duration::from_millis(millis(client.now() - since))),
+                // Whole milliseconds, for the message.
+                Some(since) => error.with_elapsed(Duration::from_millis(millis(time.end - since))),
                 None => error,
             }
         })
@@ -44,20 +53,20 @@ impl Outage {
 }
 
 impl Client {
-    /// Frees the hold, if there is one. Call it before the next request of the acquisition.
+    /// Frees the unconfirmed grant, if there is one. Call it before the next request of the acquisition.
     pub(in crate::client) async fn free_unconfirmed(
         &self,
         wanted: &Acquire,
-        unconfirmed: &mut Unconfirmed,
+        earlier: &mut Earlier,
     ) -> Result<(), ClientError> {
-        if let Some(token) = unconfirmed.0 {
+        if let Some(token) = earlier.unconfirmed {
             let unlock = Command::Unlock {
                 resource: wanted.resource.clone(),
                 owner: wanted.owner.clone(),
                 hold: HoldId::Token(token),
             };
             self.perform(&Request::Command(unlock), self.timeout()).await?;
-            unconfirmed.0 = None;
+            earlier.unconfirmed = None;
         }
         Ok(())
     }
@@ -85,7 +94,7 @@ impl Client {
         &self,
         wanted: &Acquire,
         answer: Answer,
-        unconfirmed: &mut Unconfirmed,
+        earlier: &mut Earlier,
     ) -> Result<Answer, ClientError> {
         let Outcome::Locked {
             fencing_token,
@@ -106,10 +115,10 @@ impl Client {
             hold: HoldId::Token(fencing_token),
             is_final: false,
         });
-        unconfirmed.0 = (wanted.lock_delay_ms > 0).then_some(fencing_token);
+        earlier.unconfirmed = (wanted.lock_delay_ms > 0).then_some(fencing_token);
         let mut answer = self.perform(&extend, self.timeout()).await?;
         if let Outcome::Extended { expires_in_ms, .. } = answer.outcome {
-            unconfirmed.0 = None;
+            earlier.unconfirmed = None;
             answer.outcome = Outcome::Locked {
                 fencing_token,
                 expires_in_ms,
@@ -124,11 +133,11 @@ impl Client {
     pub(crate) async fn request_at_once(
         &self,
         wanted: &Acquire,
-        unconfirmed: &mut Unconfirmed,
+        earlier: &mut Earlier,
     ) -> Result<Outcome, ClientError> {
-        let answer = self.perform(&wanted.clone().into(), self.timeout()).await?;
-        let confirmed = self.confirm(wanted, answer, unconfirmed).await;
-        Ok(confirmed.map_err(may_be_held)?.outcome)
+        let request = wanted.clone().into();
+        self.request_and_confirm(wanted, earlier, self.perform(&request, self.timeout()))
+            .await
     }
 
     /// Waits in the line for at most a few seconds, and confirms a grant. Another node is asked if one hangs.
@@ -137,12 +146,23 @@ impl Client {
         &self,
         wanted: &Acquire,
         wait: Duration,
-        unconfirmed: &mut Unconfirmed,
+        earlier: &mut Earlier,
     ) -> Result<Outcome, ClientError> {
-        self.free_unconfirmed(wanted, unconfirmed).await.map_err(may_be_held)?;
-        let attempt = wait.min(WAIT_MAX);
-        let answer = self.perform_in_line(wanted.clone(), attempt, wait).await?;
-        let confirmed = self.confirm(wanted, answer, unconfirmed).await;
+        self.free_unconfirmed(wanted, earlier).await.map_err(may_be_held)?;
+        let request = self.perform_in_line(wanted.clone(), wait.min(WAIT_MAX), wait);
+        self.request_and_confirm(wanted, earlier, request).await
+    }
+
+    #[cfg(feature = "cli")]
+    async fn request_and_confirm(
+        &self,
+        wanted: &Acquire,
+        earlier: &mut Earlier,
+        request: impl Future<Output = Result<Answer, ClientError>>,
+    ) -> Result<Outcome, ClientError> {
+        let (start, answer) = (self.now(), request.await);
+        let answer = earlier.note(start..self.now(), answer)?;
+        let confirmed = self.confirm(wanted, answer, earlier).await;
         Ok(confirmed.map_err(may_be_held)?.outcome)
     }
 }

@@ -196,7 +196,7 @@ impl Proxy {
                     let rest = client.timeout().saturating_sub(client.now() - replied);
                     // One failure is not enough: this node itself may have been frozen.
                     if !error.is_retryable() || (rest < RETRY_TIMEOUT_MIN && retry_timeout.is_some()) {
-                        return Err(error.with_timeout(client.timeout()));
+                        return Err(error.with_elapsed(client.timeout()));
                     }
                     in_doubt |= !error.is_definite();
                     retry_timeout = Some(rest.max(RETRY_TIMEOUT_MIN));
