@@ -4,6 +4,7 @@
 //! reads no clock and uses no random numbers.
 
 mod checks;
+mod lease;
 mod owner;
 mod session;
 
@@ -14,6 +15,8 @@ use std::sync::Arc;
 
 use crate::limits;
 pub use checks::{check_lock_delay, check_permits, check_prefix, check_ttl};
+#[doc(hidden)]
+pub use lease::LeaseId;
 pub use owner::{Identity, Owner};
 pub use session::SESSION_PREFIX;
 
@@ -323,8 +326,8 @@ pub enum InvalidInput {
     SessionExtension,
     /// A forced release names a lock that only links the parts of a lease of etcd.
     #[error(
-        "this lock only links the parts of a lease of etcd. Without it, other locks of the lease would end, and its client would not notice. \
-         End the lease with `etcdctl lease revoke ID`, or release the lock that you need by its own name"
+        "this lock links two partitions of an etcd lease, and cannot be released by force: keep-alives would succeed, but no longer renew all \
+         locks of the lease. End the lease with `etcdctl lease revoke ID`, or release the lock that you need by its own name"
     )]
     LeaseLink,
     /// The request has no known operation; a newer client may have sent it.

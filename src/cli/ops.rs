@@ -12,11 +12,10 @@ use crate::cli::holder::{describe, describe_process, free, text_owner, withdraw}
 use crate::cli::lock::SharingArgs;
 use crate::cli::output::{Output, Report, add_field, note, printable};
 use crate::cli::signals::Signals;
-use crate::client::proxy::LeaseId;
 use crate::client::{Client, ClientError, Earlier};
 use crate::clock::{Clock as _, SystemClock, millis};
 use crate::lock::{Acquire, Command, HoldId, Holder, Outcome, Query, Request};
-use crate::types::{AcquisitionId, FencingToken, Info, InvalidInput, Owner, Resource};
+use crate::types::{AcquisitionId, FencingToken, Info, InvalidInput, LeaseId, Owner, Resource};
 
 /// The pause before the next request if the last one did not wait.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
@@ -254,10 +253,10 @@ pub async fn force_release(args: ForceReleaseArgs, client: &Client, output: Outp
             "the old holder may still work; stop it if you can. It learns of the release now or when it renews the lock, but never if it uses a \
              session or a lease of etcd",
         );
-        if let Some(lease) = LeaseId::of_session(args.name.as_str()).filter(|_| args.name.is_session()) {
+        if let Some(lease) = LeaseId::of_session(args.name.as_str()) {
             note(format_args!(
-                "this was the part of a lease of etcd in one partition. Its other locks may stay until its ttl ends; in `kapu list`, their \
-                 owners end with {lease}"
+                "this has released the locks of an etcd lease in one partition only. Its other locks may stay until its ttl ends; in \
+                 `kapu list`, their owners end with {lease}. To end a whole lease, use `etcdctl lease revoke ID` instead"
             ));
         }
         if let Ok(Some(holder)) = client.holder(args.name.as_str()).await

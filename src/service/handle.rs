@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use crate::client::proxy::LeaseId;
 use crate::config::NodeConfig;
 use crate::error::{NotLeader, PartitionError, RequestError};
 use crate::hlc::Hlc;
@@ -110,13 +109,15 @@ impl LockHandle {
         }
     }
 
-    /// Refuses `Extend` for a lock of a session, and `Lock` with a session of another partition. The lock table would
-    /// answer `InvalidOwner` or `LockDoesNotExist`, which clients read as a loss. Also refuses to force the link of a
-    /// lease: keep-alives would then skip a partition, and still succeed.
+    /// Refuses commands that misuse sessions. For `Extend` of a lock of a session, and for `Lock` with a session of
+    /// another partition, the lock table would answer `InvalidOwner` or `LockDoesNotExist`, which clients read as a
+    /// loss.
     fn check_session(&self, command: &Command) -> Result<(), InvalidInput> {
         match command {
             Command::Extend { owner, .. } if owner.session().is_some() => Err(InvalidInput::SessionExtension),
-            Command::ForceRelease { resource, .. } if LeaseId::is_link(resource) => Err(InvalidInput::LeaseLink),
+            Command::ForceRelease { resource, .. } if resource.linked_partition().is_some() => {
+                Err(InvalidInput::LeaseLink)
+            }
             // A node without a cluster may not know the number of partitions.
             Command::Lock(wanted)
                 if let Some(session) = wanted.owner.session()

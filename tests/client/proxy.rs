@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use kapu::client::ClientError;
-use kapu::client::proxy::{LeaseId, Proxy, ProxyPermits};
+use kapu::client::proxy::{Proxy, ProxyPermits};
 use kapu::clock::Clock as _;
 use kapu::lock::Outcome;
-use kapu::types::{FencingToken, Identity, Info, Permits};
+use kapu::types::{FencingToken, Identity, Info, LeaseId, Permits};
 use tokio::sync::{Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 

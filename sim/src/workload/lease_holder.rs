@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use kapu::client::proxy::{LeaseId, Proxy, ProxyPermits};
+use kapu::client::proxy::{Proxy, ProxyPermits};
 use kapu::clock::millis;
-use kapu::types::{FencingToken, Identity, Info, Resource};
+use kapu::types::{FencingToken, Identity, Info, LeaseId, Resource};
 use rand::RngExt;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

@@ -8,8 +8,8 @@ use super::pb::mvccpb::KeyValue;
 use super::pb::v3electionpb as pb;
 use super::{Etcd, EtcdApi, Reply, count_waiter, status_of};
 use crate::api::entrance::Replies;
-use crate::client::proxy::{LeaseId, Observed};
-use crate::types::Resource;
+use crate::client::proxy::Observed;
+use crate::types::{LeaseId, Resource};
 
 impl Etcd {
     /// Describes a holder. Its lease is zero if it uses another protocol.

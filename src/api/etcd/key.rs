@@ -4,8 +4,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use tonic::Status;
 
-use crate::client::proxy::LeaseId;
-use crate::types::{FencingToken, Info, Resource, SESSION_PREFIX};
+use crate::types::{FencingToken, Info, LeaseId, Resource, SESSION_PREFIX};
 
 /// The beginning of the information of a holder whose value is not a text.
 const BINARY_PREFIX: &str = "base64:";

@@ -8,8 +8,8 @@ use super::pb::etcdserverpb as pb;
 use super::{Etcd, EtcdApi, Reply, lease_not_found, status_of};
 use crate::api::entrance::Replies;
 use crate::api::large_replies::LargeReply;
-use crate::client::proxy::LeaseId;
 use crate::limits::{self, ETCD_LIST_ITEMS_MAX};
+use crate::types::LeaseId;
 
 /// A shorter ttl is raised to this one, as in etcd.
 const TTL_SECONDS_MIN: i64 = 2;

@@ -7,8 +7,7 @@ use super::pb::v3lockpb::lock_server::Lock;
 use super::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use super::{Etcd, EtcdApi, Reply, count_waiter, lease_not_found, status_of};
 use crate::client::ClientError;
-use crate::client::proxy::LeaseId;
-use crate::types::Info;
+use crate::types::{Info, LeaseId};
 
 /// The lease may still wait for the lock, so the client must not repeat the call with it.
 const STOPPING_USE_NEW_LEASE: &str =

@@ -31,7 +31,6 @@ mod records;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -42,40 +41,8 @@ use super::Proxy;
 use crate::client::{ClientError, List};
 use crate::limits;
 use crate::lock::{Acquire, Command, HoldId, Holder, ListRange, Listed, Outcome, Request};
-use crate::types::{AcquisitionId, FencingToken, Info, Owner, PartitionId, Resource, check_ttl};
+use crate::types::{AcquisitionId, FencingToken, Info, LeaseId, Owner, PartitionId, Resource, check_ttl};
 use records::{Home, decode_link};
-
-/// Identifies a lease. Its home partition is this number modulo the number of partitions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaseId(pub u64);
-
-impl fmt::Display for LeaseId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
-
-impl LeaseId {
-    /// The lease that a session with this name belongs to.
-    #[must_use]
-    pub fn of_session(name: &str) -> Option<Self> {
-        let (_, id) = name.split_once("/lease/").filter(|(_, id)| id.len() == 16)?;
-        u64::from_str_radix(id, 16).ok().map(Self)
-    }
-
-    /// Whether `name` is that of a link.
-    #[must_use]
-    pub fn is_link(name: &Resource) -> bool {
-        let parts = name.as_str().rsplit_once('/').filter(|_| name.is_session());
-        parts.is_some_and(|(home, partition)| Self::of_session(home).is_some() && partition.parse::<u32>().is_ok())
-    }
-
-    /// The owner of its session in a partition. The owners differ, so that the limit of locks for one owner does not
-    /// limit the sessions.
-    fn session_owner(self, partition: PartitionId) -> Owner {
-        Owner::new(format!("lease {self} in {partition}").as_bytes()).expect("the name is short")
-    }
-}
 
 /// A lease that has not ended.
 #[derive(Clone, Copy, Debug)]
@@ -354,11 +321,8 @@ impl Proxy {
         if self.partitions == 1 {
             return Ok(Some(links));
         }
-        let select = |link: Listed| {
-            let partition = PartitionId(link.resource.as_str().rsplit_once('/')?.1.parse().ok()?);
-            Some((partition, decode_link(&link.holder.info)))
-        };
-        let prefixes = vec![(home.partition, format!("{}/", self.session(id, home.partition)))];
+        let select = |link: Listed| Some((link.resource.linked_partition()?, decode_link(&link.holder.info)));
+        let prefixes = vec![(home.partition, self.session(id, home.partition).links_prefix())];
         for (partition, token) in self.scan(prefixes, select, self.partitions as usize).await? {
             match token {
                 Some(token) => links.ready.push(Session { partition, token }),
@@ -437,7 +401,7 @@ impl Proxy {
     }
 
     fn sessions_prefix(&self, partition: PartitionId) -> String {
-        self.identity.sessions_prefix(partition) + "lease/"
+        LeaseId::sessions_prefix(&self.identity, partition)
     }
 
     fn home(&self, id: LeaseId) -> PartitionId {

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::Client;
 use crate::limits;
 use crate::types::Identity;
-pub use leases::{LeaseId, LeaseStatus};
+pub use leases::LeaseStatus;
 pub use observe::{Holders, Observed};
 
 /// The message for a call that a stopping node ends or refuses.

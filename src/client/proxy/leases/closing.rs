@@ -5,11 +5,11 @@ use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::records::Home;
-use super::{LeaseId, Links, Session, try_send_each};
+use super::{Links, Session, try_send_each};
 use crate::client::ClientError;
 use crate::client::proxy::Proxy;
 use crate::lock::{Command, HoldId};
-use crate::types::PartitionId;
+use crate::types::{LeaseId, PartitionId};
 
 /// Continues a revocation in a task if its call is cancelled.
 struct Revocation<'a> {

@@ -3,12 +3,12 @@
 use tokio::sync::oneshot;
 
 use super::records::{decode_link, encode_link};
-use super::{LeaseId, LeaseStatus, Session, granted, valid_ttl};
+use super::{LeaseStatus, Session, granted, valid_ttl};
 use crate::client::ClientError;
 use crate::client::proxy::{Proxy, STOPPING};
 use crate::limits;
 use crate::lock::{Acquire, Command, HoldId};
-use crate::types::{AcquisitionId, FencingToken, PartitionId, Resource};
+use crate::types::{AcquisitionId, FencingToken, LeaseId, PartitionId, Resource};
 
 /// The ttl of a session that has no link yet. A revocation cannot find such a session, so it must expire soon. Until
 /// then, it blocks a new lease with the same id.
@@ -17,7 +17,10 @@ const UNLINKED_TTL_MS: u64 = 1_000;
 impl Proxy {
     /// Makes sure that the lease has a session with a ready link in `partition`. Returns false if the lease has ended.
     pub(super) async fn open(&self, id: LeaseId, partition: PartitionId) -> Result<bool, ClientError> {
-        let link = Resource::new(&format!("{}/{partition}", self.session(id, self.home(id))))?;
+        let link = Resource::new(&format!(
+            "{}{partition}",
+            self.session(id, self.home(id)).links_prefix()
+        ))?;
         if self.linked_token(&link).await?.is_some() {
             return Ok(true);
         }
