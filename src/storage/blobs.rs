@@ -17,9 +17,8 @@ use self::redb::RedbBlobs;
 use self::ring::Ring;
 pub use self::sqlite_wal::WAL_FILE;
 use super::StorageError;
-use super::log::record;
+use super::log::record::{self, RecordError};
 use super::named_file::NamedFile;
-use super::redb::log_file::blob_error;
 use crate::config::LogEngine;
 use crate::env::Disk;
 use crate::types::StorageId;
@@ -201,5 +200,15 @@ impl<'b> PartReader<'b> {
             self.unread = &self.unread[self.read.len()..];
         }
         Ok(self.read.next())
+    }
+}
+
+pub(super) fn blob_error(file: &str, seq: u64, error: RecordError) -> StorageError {
+    match error {
+        RecordError::Version(_) => StorageError::Mismatch {
+            file: file.to_owned(),
+            reason: format!("contains blob {seq} of a newer version of kapu: {error}; start that version"),
+        },
+        error => StorageError::corrupt(file, format!("blob {seq} is damaged: {error}")),
     }
 }

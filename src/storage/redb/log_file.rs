@@ -20,7 +20,7 @@ use super::scan::{self, Scanned};
 use crate::config::LogEngine;
 use crate::env::Disk;
 use crate::raft::{Entry, Persist};
-use crate::storage::blobs::{Blobs, Part, PartReader, Place};
+use crate::storage::blobs::{Blobs, Part, PartReader, Place, blob_error};
 use crate::storage::log::index::{Location, LogIndex, Run};
 use crate::storage::log::record::{self, Record, RecordError, Span};
 use crate::storage::read::{Budget, missing};
@@ -391,16 +391,6 @@ fn missing_blob(blobs: &dyn Blobs, seq: u64) -> StorageError {
 /// The position of a partition in a list of all partitions.
 pub(in crate::storage) fn slot(partition: PartitionId) -> usize {
     usize::try_from(partition.0).unwrap_or(usize::MAX)
-}
-
-pub(in crate::storage) fn blob_error(file: &str, seq: u64, error: RecordError) -> StorageError {
-    match error {
-        RecordError::Version(_) => StorageError::Mismatch {
-            file: file.to_owned(),
-            reason: format!("contains blob {seq} of a newer version of kapu: {error}; start that version"),
-        },
-        error => StorageError::corrupt(file, format!("blob {seq} is damaged: {error}")),
-    }
 }
 
 pub(super) fn row_error(

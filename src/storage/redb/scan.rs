@@ -6,10 +6,10 @@
 use redb::{ReadTransaction, ReadableTable as _};
 
 use super::database::NamedDatabase;
-use super::log_file::{PARTS, REWRITE, blob_error, read_blob, row_error, slot};
+use super::log_file::{PARTS, REWRITE, read_blob, row_error, slot};
 use crate::raft::Position;
 use crate::storage::StorageError;
-use crate::storage::blobs::Blobs;
+use crate::storage::blobs::{Blobs, blob_error};
 use crate::storage::log::index::{Location, LogIndex};
 use crate::storage::log::record::{self, Record, RecordError};
 use crate::types::{Index, PartitionId};

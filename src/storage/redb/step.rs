@@ -5,8 +5,9 @@
 
 use redb::{Table, WriteTransaction};
 
-use super::log_file::{LogFile, PARTS, REWRITE, blob_error};
+use super::log_file::{LogFile, PARTS, REWRITE};
 use crate::storage::StorageError;
+use crate::storage::blobs::blob_error;
 use crate::storage::log::Saved;
 use crate::storage::log::index::{LogIndex, Run};
 use crate::storage::log::record::{self, Encoder, Span};
