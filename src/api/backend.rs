@@ -26,7 +26,7 @@ pub trait Backend: Send + Sync + 'static {
         &'a self,
         request: Request,
         timeout: Duration,
-        _leader_waiters: Option<&'a Semaphore>,
+        _leader_wait_permits: Option<&'a Semaphore>,
     ) -> BoxFuture<'a, Result<Outcome, RequestError>> {
         let (sender, result) = oneshot::channel();
         self.submit_locally(request, timeout, Box::new(|result| drop(sender.send(result))));

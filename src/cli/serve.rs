@@ -25,7 +25,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{note, print};
 use crate::cli::restore::refuse_unfinished_restore;
 use crate::cli::settings::{ServeConfig, Settings};
-use crate::cli::signals::Signals;
+use crate::cli::signals::{Signals, has_terminal};
 use crate::cli::warnings::Warnings;
 use crate::cli::{Global, logging, rivals, seams};
 use crate::clock::{BoxFuture, Clock, SystemClock};
@@ -103,8 +103,8 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     #[cfg(feature = "otlp")]
     let _export = super::otlp::Export::start("kapu", Some(&config.node.client_address));
     let runtime = build_runtime(config.threads)?;
-    // DNS lookups use the blocking threads of tokio. At the limit of threads, a lookup panics if there is no such
-    // thread. If there is one, it only waits.
+    // DNS lookups use the blocking threads of tokio. If tokio cannot start such a thread and has none, it panics. If it
+    // has one, it queues the lookup. So this thread prevents the panic, although it runs no lookup.
     drop(runtime.spawn_blocking(|| {
         loop {
             std::thread::park();
@@ -112,7 +112,11 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     }));
     let result = runtime.block_on(async {
         // Subscribe before the watchdog does; otherwise `serve` could miss an early signal.
-        let signals = Signals::catch()?;
+        let mut signals = Signals::catch()?;
+        // Without a terminal, SIGHUP asks for a reload, even if this node has no files to reload.
+        if !has_terminal() {
+            signals.ignore_hangups()?;
+        }
         watchdog::guard(serve(config, signals, with_parent)).await
     });
     runtime.shutdown_background();

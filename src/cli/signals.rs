@@ -88,6 +88,14 @@ impl Signals {
         catch(SignalKind::hangup())
     }
 
+    /// From now on, SIGHUP does not stop the program through this receiver.
+    ///
+    /// # Errors
+    /// As [`Signals::catch`].
+    pub fn ignore_hangups(&mut self) -> Result<(), Failure> {
+        self.take_hangups().map(drop)
+    }
+
     /// Waits for the next signal. No signal is lost if the future is dropped.
     pub async fn next(&mut self) -> Stop {
         let stop = tokio::select! {
@@ -125,7 +133,8 @@ pub async fn received(signals: &mut Option<Stream>) {
     }
 }
 
-/// Whether SIGHUP can mean that a terminal was closed. Ask at the start: a closed terminal does not count any more.
+/// Whether SIGHUP can mean that a terminal was closed. Call this at the start: it is false after the terminal was
+/// closed.
 pub fn has_terminal() -> bool {
     std::io::stdin().is_terminal() || std::io::stderr().is_terminal()
 }

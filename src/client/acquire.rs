@@ -240,8 +240,8 @@ impl LockBuilder {
     ///
     /// # Errors
     /// As [`LockBuilder::acquire`], and [`ClientError::LockLost`] if the lock was lost before `work` was complete. If
-    /// that happened during its last step, all of `work` has run, and its result is dropped. The lock is released then
-    /// as usual, which ends its lock delay. A failed release is no error; the lock then ends with its lease.
+    /// that happened during its last step, all of `work` has run, and its result is dropped. The lock is still
+    /// released, so no lock delay follows. A failed release is no error; the lock then ends with its lease.
     pub async fn with_lock<T>(self, work: impl AsyncFnOnce(FencingToken) -> T) -> Result<Option<T>, ClientError> {
         let Some(guard) = self.acquire().await? else {
             return Ok(None);

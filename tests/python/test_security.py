@@ -304,7 +304,7 @@ def test_the_commands_for_certificates_warn_while_two_cas_are_trusted(tmp_path):
     (own / "ca.crt").write_text((own / "ca.crt").read_text() + (other / "ca.crt").read_text())
     assert "also trusts" in kapu("certs", "client", own, "second")
     advice = kapu("certs", "revoke", own, "second")
-    assert "also trusts" in advice and "Update the others" in advice
+    assert "also trusts" in advice and "only the first is new" in advice
 
 
 def test_an_old_copy_of_the_ca_undoes_no_revocation(tmp_path):

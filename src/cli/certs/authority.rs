@@ -205,12 +205,13 @@ impl Authority {
             key_identifier_method: KeyIdMethod::Sha256,
         };
         let lists = params.signed_by(&self.issuer)?.pem()? + &self.lists_of_other_cas();
-        // If one folder cannot be written, the others still get the list.
+        // If one folder cannot be written, the others still get the list: `fold` goes on after an error.
         let write = |folder: &PathBuf| replace(&folder.join(Tls::REVOKED), &lists);
         Ok(folders.iter().map(write).fold(Ok(()), Result::and)?)
     }
 
-    /// The lists in `folders` that this CA has signed. The holder of a certificate may be able to write to its folder.
+    /// The lists in `folders` that this CA has signed. The holder of a certificate could put a forged list into its
+    /// folder.
     fn own_lists(&self, folders: &BTreeSet<PathBuf>) -> BTreeSet<Vec<u8>> {
         let paths = folders.iter().map(|folder| folder.join(Tls::REVOKED));
         let files = paths.filter(|path| path.is_file());
@@ -260,10 +261,10 @@ impl Authority {
     /// The part of `ca.crl` that the other CAs have signed. Without it, their revoked certificates would be valid
     /// again.
     fn lists_of_other_cas(&self) -> String {
-        // The issuer of a list may be an intermediate CA, which is not in `ca.crt`.
         if self.other_cas.is_empty() {
             return String::new();
         }
+        // The issuer of a list may be an intermediate CA, which is not in `ca.crt`.
         let is_foreign = |pem: &&str| {
             CertificateRevocationListDer::from_pem_slice(pem.as_bytes()).is_ok_and(|der| !self.has_signed(&der))
         };

@@ -121,7 +121,9 @@ pub fn run(command: CertsCommand, node_name: &str) -> Result<Exit, Failure> {
             warn_of_other_cas(&authority);
             let action = match authority.other_cas().is_empty() {
                 true => "Copy",
-                false => "The first list in ca.crl is new. Update the others, and then copy",
+                false => {
+                    "ca.crl has one list for each CA, and only the first is new. Replace each other list with the newest one of its CA. Then copy"
+                }
             };
             format!(
                 "{action} {}/ca.crl to the --tls-dir of each node. Until then, they still accept {name}.",
@@ -136,7 +138,7 @@ pub fn run(command: CertsCommand, node_name: &str) -> Result<Exit, Failure> {
 fn warn_of_other_cas(authority: &Authority) {
     for other in authority.other_cas() {
         note(format_args!(
-            "WARNING: ca.crt also trusts {other}. Its certificates can be revoked only in its own folder. Before you copy \
+            "WARNING: ca.crt also trusts {other}. To revoke a certificate of that CA, run `kapu certs revoke` in the folder of that CA. Before you copy \
              a ca.crl from here, put the newest list of that CA into it: an old list makes revoked certificates valid again"
         ));
     }

@@ -11,7 +11,7 @@ use crate::cli::audit_file;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::fail_stop::FailStop;
 use crate::cli::settings::ServeConfig;
-use crate::cli::signals::{Signals, has_terminal};
+use crate::cli::signals::Signals;
 use crate::cli::warnings::Warnings;
 use crate::clock::{Clock as _, SystemClock};
 use crate::env::{Spawn as _, TokioSpawn};
@@ -21,8 +21,8 @@ use crate::status::Topic;
 /// How often the files are read. Notifications of the system would miss the links that Kubernetes exchanges.
 const POLL: Duration = Duration::from_millis(500);
 
-/// Reads the files, and starts to reload them. SIGHUP asks for a reload. It stops only a node that runs at a
-/// terminal, and has no such files.
+/// Reads the files, and starts to reload them. With TLS, an access file or an audit log, SIGHUP does not stop the
+/// node. It reloads the files.
 pub fn start(config: &ServeConfig, signals: &mut Signals, warnings: Warnings) -> Result<Security, Failure> {
     check_exposure(config)?;
     let settings = &config.security;
@@ -33,9 +33,6 @@ pub fn start(config: &ServeConfig, signals: &mut Signals, warnings: Warnings) ->
         .transpose()?;
     let is_open = tls.is_none() && settings.access.is_none();
     if is_open && settings.audit_log.is_none() {
-        if !has_terminal() {
-            drop(signals.take_hangups()?);
-        }
         return Ok(Security::default());
     }
     if tls.is_some() && settings.access.is_none() {

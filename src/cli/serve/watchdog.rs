@@ -38,7 +38,7 @@ pub async fn guard<T>(work: impl Future<Output = T>) -> T {
 async fn watch_main_thread(mut is_alive: watch::Receiver<()>) -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
     // SIGHUP may only ask for a reload.
-    drop(signals.take_hangups()?);
+    signals.ignore_hangups()?;
     let mut missed = 0;
     loop {
         tokio::select! {
