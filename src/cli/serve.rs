@@ -42,6 +42,8 @@ use crate::types::NodeId;
 /// The maximum time for a graceful stop. If it takes longer, the process exits; acknowledged requests are durable in
 /// any case.
 const STOP_MAX: Duration = Duration::from_secs(10);
+/// A blocking thread of tokio ends after this time without work.
+const IDLE_THREAD_MAX: Duration = Duration::from_mins(1);
 const _: () = assert!(limits::HAND_OVER_TIMEOUT_MAX.as_secs() < STOP_MAX.as_secs());
 
 /// Arguments of `kapu serve`.
@@ -103,13 +105,7 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     #[cfg(feature = "otlp")]
     let _export = super::otlp::Export::start("kapu", Some(&config.node.client_address));
     let runtime = build_runtime(config.threads)?;
-    // DNS lookups use the blocking threads of tokio. If tokio cannot start such a thread and has none, it panics. If it
-    // has one, it queues the lookup. So this thread prevents the panic, although it runs no lookup.
-    drop(runtime.spawn_blocking(|| {
-        loop {
-            std::thread::park();
-        }
-    }));
+    runtime.spawn(keep_a_thread_for_dns());
     let result = runtime.block_on(async {
         // Subscribe before the watchdog does; otherwise `serve` could miss an early signal.
         let mut signals = Signals::catch()?;
@@ -123,11 +119,21 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     result
 }
 
+/// Keeps one of the blocking threads of tokio alive; the others end when they are idle. DNS lookups use these threads.
+/// At the limit of threads, tokio would panic if it had none.
+async fn keep_a_thread_for_dns() {
+    loop {
+        drop(tokio::runtime::Handle::current().spawn_blocking(|| ()));
+        SystemClock.sleep(IDLE_THREAD_MAX / 3).await;
+    }
+}
+
 fn build_runtime(threads: usize) -> Result<tokio::runtime::Runtime, Failure> {
     let mut builder = match threads {
         1 => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),
     };
+    builder.thread_keep_alive(IDLE_THREAD_MAX);
     let built = builder.worker_threads(threads).enable_all().build();
     built.map_err(|error| Failure::new(Exit::No, format_args!("cannot start a runtime: {error}")))
 }

@@ -46,8 +46,8 @@ def test_a_backup_waits_for_a_thread_and_the_node_continues(tmp_path):
         assert backup.wait(TIMEOUT) == 0
 
 
-def test_the_lookup_of_a_new_peer_waits_for_a_thread(tmp_path):
-    """Symptom: its first DNS lookup needed a thread, and ended the node."""
+def test_a_node_at_the_limit_reaches_a_new_peer_by_its_host_name(tmp_path):
+    """Symptom: its first DNS lookup needed a thread, and ended the node. Later, it waited until the limit was raised."""
     peer_address = free_address()
     cluster = Cluster(tmp_path, ["--peer-listen", peer_address, "--peers", f"1={peer_address}"], partitions=1)
     node = cluster.nodes[0]
@@ -58,9 +58,7 @@ def test_the_lookup_of_a_new_peer_waits_for_a_thread(tmp_path):
         cluster.nodes.append(newcomer := Node(tmp_path, 2, flags))
         with no_new_threads(node):
             newcomer.start()
-            poll(lambda: node.process.poll() is not None or "is not connected" in node.log.read_text())
-            assert node.process.poll() is None
-        poll(newcomer.is_ready)
+            poll(lambda: node.is_ready() and newcomer.is_ready())
 
 
 @pytest.mark.parametrize("limit", [1, 3, 6])
