@@ -324,9 +324,9 @@ pub enum InvalidInput {
     /// The owner in an extension is a session.
     #[error("a lock of a session cannot be extended alone; extend the session itself, with the owner that opened it")]
     SessionExtension,
-    /// A forced release names a lock that only links the parts of a lease of etcd.
+    /// An unlock or a forced release names a lock that only links the parts of a lease of etcd.
     #[error(
-        "this lock links two partitions of an etcd lease, and cannot be released by force: keep-alives would succeed, but no longer renew all \
+        "this lock links two partitions of an etcd lease, and cannot be released alone: keep-alives would succeed, but no longer renew all \
          locks of the lease. End the lease with `etcdctl lease revoke ID`, or release the lock that you need by its own name"
     )]
     LeaseLink,

@@ -249,15 +249,15 @@ pub async fn force_release(args: ForceReleaseArgs, client: &Client, output: Outp
         ));
     }
     if outcome == Outcome::Unlocked {
-        note(
-            "the old holder may still work; stop it if you can. It learns of the release now or when it renews the lock, but never if it uses a \
-             session or a lease of etcd",
-        );
-        if let Some(lease) = LeaseId::of_session(args.name.as_str()) {
-            note(format_args!(
-                "this has released the locks of an etcd lease in one partition only. Its other locks may stay until its ttl ends; in \
-                 `kapu list`, their owners end with {lease}. To end a whole lease, use `etcdctl lease revoke ID` instead"
-            ));
+        match LeaseId::of_session(args.name.as_str()) {
+            None => note(
+                "the old holder may still work; stop it if you can. It learns of the release now or when it renews the lock, but never if it uses a \
+                 session or a lease of etcd",
+            ),
+            Some(lease) => note(format_args!(
+                "the client of this etcd lease may work until its next keep-alive; stop it if you can. Its locks in other partitions may stay until \
+                 the ttl ends; in `kapu list`, their owners end with {lease}. Next time, use `etcdctl lease revoke ID`, which ends a whole lease"
+            )),
         }
         if let Ok(Some(holder)) = client.holder(args.name.as_str()).await
             && holder.is_lost

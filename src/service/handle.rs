@@ -115,7 +115,9 @@ impl LockHandle {
     fn check_session(&self, command: &Command) -> Result<(), InvalidInput> {
         match command {
             Command::Extend { owner, .. } if owner.session().is_some() => Err(InvalidInput::SessionExtension),
-            Command::ForceRelease { resource, .. } if resource.linked_partition().is_some() => {
+            Command::ForceRelease { resource, .. } | Command::Unlock { resource, .. }
+                if resource.linked_partition().is_some() =>
+            {
                 Err(InvalidInput::LeaseLink)
             }
             // A node without a cluster may not know the number of partitions.

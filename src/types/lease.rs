@@ -6,6 +6,8 @@ use std::fmt;
 
 use super::{Identity, Owner, PartitionId, Resource, SESSION_PREFIX};
 
+/// What follows the partition and the identity in the name of a session.
+const LEASES: &str = "lease/";
 /// The number of hexadecimal digits of an id in a name.
 const ID_DIGITS: usize = 16;
 
@@ -23,7 +25,11 @@ impl LeaseId {
     /// The lease that a session with this name belongs to.
     #[must_use]
     pub fn of_session(name: &str) -> Option<Self> {
-        let (_, id) = name.strip_prefix(SESSION_PREFIX)?.rsplit_once("/lease/")?;
+        let (_partition, mut rest) = name.strip_prefix(SESSION_PREFIX)?.split_once('/')?;
+        if Identity::of_session(name).is_some() {
+            rest = rest.split_once('/')?.1;
+        }
+        let id = rest.strip_prefix(LEASES)?;
         let number = u64::from_str_radix(id, 16).ok()?;
         (id.len() == ID_DIGITS).then_some(Self(number))
     }
@@ -31,7 +37,7 @@ impl LeaseId {
     /// The beginning of the names of all sessions that the leases of `identity` have in a partition.
     #[must_use]
     pub fn sessions_prefix(identity: &Identity, partition: PartitionId) -> String {
-        identity.sessions_prefix(partition) + "lease/"
+        identity.sessions_prefix(partition) + LEASES
     }
 
     /// The owner of its session in a partition. The owners differ, so that the limit of locks for one owner does not
@@ -78,7 +84,12 @@ mod tests {
 
     #[test]
     fn other_names_are_no_links() {
-        for name in ["a/lease/0000000000000007/5", ".session/2/lease/7/5", ".session/2/a/5"] {
+        for name in [
+            "a/lease/0000000000000007/5",
+            ".session/2/lease/7/5",
+            ".session/2/a/5",
+            ".session/2/jobs/lease/0000000000000007/5",
+        ] {
             assert_eq!(Resource::new(name).unwrap().linked_partition(), None, "{name}");
         }
     }

@@ -184,6 +184,7 @@ def test_no_forced_release_makes_a_keep_alive_skip_a_lock(cluster, follower, nam
         lease_pb2_grpc.LeaseStub(channel).LeaseGrant(lease_pb2.LeaseGrantRequest(TTL=600, ID=lease), timeout=TIMEOUT)
         lock_pb2_grpc.LockStub(channel).Lock(lock_pb2.LockRequest(name=name.encode(), lease=lease), timeout=TIMEOUT)
     assert "etcdctl lease revoke" in force(f"{session}/{partition}", code=2)
+    assert follower.post("/v1/unlock", resource=f"{session}/{partition}", owner=session).status_code == 400
     assert follower.holder(f"{session}/{partition}")
     assert f"owners end with {lease:016x}" in force(session, code=0)
     assert follower.holder(name)["owner"].endswith(f"{lease:016x}")
