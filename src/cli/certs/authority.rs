@@ -215,12 +215,11 @@ impl Authority {
     fn own_lists(&self, folders: &BTreeSet<PathBuf>) -> BTreeSet<Vec<u8>> {
         let paths = folders.iter().map(|folder| folder.join(Tls::REVOKED));
         let files = paths.filter(|path| path.is_file());
-        let lists = files.filter_map(|path| CertificateRevocationListDer::pem_file_iter(path).ok());
-        let mut lists = BTreeSet::from_iter(
-            lists
-                .flat_map(|lists| lists.map_while(Result::ok))
-                .map(|der| der.to_vec()),
-        );
+        let mut lists = BTreeSet::new();
+        for text in files.filter_map(|path| read_file(&path).ok()) {
+            let in_file = CertificateRevocationListDer::pem_slice_iter(text.as_bytes()).map_while(Result::ok);
+            lists.extend(in_file.map(|der| der.to_vec()));
+        }
         lists.retain(|der| self.has_signed(der));
         lists
     }
@@ -453,6 +452,19 @@ mod tests {
         authority.revoke("thief").unwrap();
         assert_eq!(revocations_in(own.path()), 1);
         assert!(number_of(&first_list_in(own.path())) < Some(millis(tomorrow)));
+    }
+
+    /// Symptom: the holder of a certificate could prevent its revocation with a huge file.
+    #[test]
+    fn a_list_above_the_limit_for_files_is_not_read() {
+        let folder = tempfile::tempdir().unwrap();
+        let authority = Authority::create(folder.path()).unwrap();
+        let thief = authority.issue("thief", &[], Duration::from_hours(1)).unwrap();
+        let (path, folders) = (thief.join(Tls::REVOKED), BTreeSet::from([thief]));
+        assert_eq!(authority.own_lists(&folders).len(), 1);
+        let padding = " ".repeat(crate::limits::SECURITY_FILE_BYTES_MAX);
+        replace(&path, &(read_file(&path).unwrap() + &padding)).unwrap();
+        assert_eq!(authority.own_lists(&folders).len(), 0);
     }
 
     #[test]
