@@ -376,7 +376,7 @@ impl<'t> Meta<'t> {
         };
         match wanted {
             Some(engine) if engine.name() != stored => Err(self.database.mismatch(format!(
-                "says that this data directory was created with --log-engine {stored}, so it cannot use --log-engine {}; leave the setting out. To change the engine, start a new node with --join, and then remove this one with `kapu node remove`",
+                "says that this data directory was created with --log-engine {stored}, and the engine cannot be changed to {}; leave the setting out. To change the engine, start a new node with --join, and then remove this one with `kapu node remove`",
                 engine.name()
             ))),
             _ => stored.parse().map_err(|error: ConfigError| self.database.mismatch(format!("cannot be used: {error}"))),
