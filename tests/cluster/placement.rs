@@ -66,23 +66,29 @@ async fn partitions_leave_a_drained_node_and_return_to_it_after_a_restart() {
     ledger.check(&client).await;
 }
 
+/// Waits until each partition has three voters, without the nodes up to `lost`.
+async fn await_three_voters(cluster: &Cluster, lost: u64) {
+    until(&format!("all votes are on nodes above {lost}"), async || {
+        let nodes = cluster.listed_nodes().await;
+        let others = nodes.iter().filter(|row| row["node"].as_u64() > Some(lost));
+        let votes: u64 = others.filter_map(|row| row["voter"].as_u64()).sum();
+        (votes == u64::from(3 * PARTITIONS) && nodes.iter().all(|row| row["moves"] == 0)).then_some(())
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_replicas_of_lost_nodes_are_replaced_without_an_operator() {
     let mut cluster = Cluster::start_with_flags(5, &["--replace-after", "2s"]).await;
     let (client, ledger) = (cluster.client().await, Ledger::default());
     let load = Load::start(&client, &ledger, 2);
+    // At the founding, all five nodes vote in each partition. Then the votes in three partitions with leaders could be
+    // taken for those in all four, and the second node would be killed too early.
+    await_three_voters(&cluster, 0).await;
     for lost in [1, 2] {
         load.make_progress().await;
         cluster.kill(NodeId(lost));
-        until("the lost node has no vote", async || {
-            let nodes = cluster.listed_nodes().await;
-            let others = nodes.iter().filter(|row| row["node"].as_u64() > Some(lost));
-            let votes: u64 = others
-                .filter_map(|row| row["voter"].as_u64().filter(|_| row["moves"] == 0))
-                .sum();
-            (votes == u64::from(3 * PARTITIONS) && nodes.iter().all(|row| row["moves"] == 0)).then_some(())
-        })
-        .await;
+        await_three_voters(&cluster, lost).await;
     }
     load.stop().await;
     ledger.check(&client).await;
