@@ -15,6 +15,7 @@ use std::io::Read;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::pin;
+use std::sync::mpsc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -105,7 +106,8 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     #[cfg(feature = "otlp")]
     let _export = super::otlp::Export::start("kapu", Some(&config.node.client_address));
     let runtime = build_runtime(config.threads)?;
-    runtime.spawn(keep_a_thread_for_dns());
+    // It is dropped before the runtime, which would wait for these threads after a panic.
+    let _dns_threads = keep_threads_for_dns(&runtime);
     let result = runtime.block_on(async {
         // Subscribe before the watchdog does; otherwise `serve` could miss an early signal.
         let mut signals = Signals::catch()?;
@@ -119,13 +121,21 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     result
 }
 
-/// Keeps one of the blocking threads of tokio alive; the others end when they are idle. DNS lookups use these threads.
-/// At the limit of threads, tokio would panic if it had none.
-async fn keep_a_thread_for_dns() {
-    loop {
-        drop(tokio::runtime::Handle::current().spawn_blocking(|| ()));
-        SystemClock.sleep(IDLE_THREAD_MAX / 3).await;
-    }
+/// Keeps two blocking threads of tokio until the result is dropped. DNS lookups use such threads, and at the limit of
+/// threads, tokio cannot start one.
+fn keep_threads_for_dns(runtime: &tokio::runtime::Runtime) -> mpsc::Sender<()> {
+    // Without any blocking thread, tokio would panic. This one never ends, but runs no lookup.
+    let (sender, receiver) = mpsc::channel();
+    drop(runtime.spawn_blocking(move || receiver.recv()));
+    // This one runs lookups. It may end while the process is paused; lookups then wait until a thread can start.
+    let handle = runtime.handle().clone();
+    runtime.spawn(async move {
+        loop {
+            let _ = handle.spawn_blocking(|| ()).await;
+            SystemClock.sleep(IDLE_THREAD_MAX / 3).await;
+        }
+    });
+    sender
 }
 
 fn build_runtime(threads: usize) -> Result<tokio::runtime::Runtime, Failure> {
