@@ -324,10 +324,10 @@ pub enum InvalidInput {
     /// The owner in an extension is a session.
     #[error("a lock of a session cannot be extended alone; extend the session itself, with the owner that opened it")]
     SessionExtension,
-    /// An unlock or a forced release names a lock that only links the parts of a lease of etcd.
+    /// The request takes or releases a lock that only links the parts of a lease of etcd.
     #[error(
-        "this lock links two partitions of an etcd lease, and cannot be released alone: keep-alives would succeed, but no longer renew all \
-         locks of the lease. End the lease with `etcdctl lease revoke ID`, or release the lock that you need by its own name"
+        "a lock with this name links two partitions of an etcd lease, and cannot be taken or released alone: keep-alives would no longer renew \
+         the right locks. To end the lease, use `etcdctl lease revoke ID`; to free one of its locks, name that lock"
     )]
     LeaseLink,
     /// The request has no known operation; a newer client may have sent it.

@@ -120,6 +120,12 @@ impl LockHandle {
             {
                 Err(InvalidInput::LeaseLink)
             }
+            // A link ends with its session. Nobody could release one that has another owner.
+            Command::Lock(wanted)
+                if wanted.resource.linked_partition().is_some() && wanted.owner.session().is_none() =>
+            {
+                Err(InvalidInput::LeaseLink)
+            }
             // A node without a cluster may not know the number of partitions.
             Command::Lock(wanted)
                 if let Some(session) = wanted.owner.session()

@@ -186,5 +186,6 @@ def test_no_forced_release_makes_a_keep_alive_skip_a_lock(cluster, follower, nam
     assert "etcdctl lease revoke" in force(f"{session}/{partition}", code=2)
     assert follower.post("/v1/unlock", resource=f"{session}/{partition}", owner=session).status_code == 400
     assert follower.holder(f"{session}/{partition}")
+    assert follower.post("/v1/lock", resource=f"{session}/{home}", owner="x", ttl_ms=LONG_MS).status_code == 400
     assert f"owners end with {lease:016x}" in force(session, code=0)
     assert follower.holder(name)["owner"].endswith(f"{lease:016x}")
