@@ -184,6 +184,9 @@ impl Authority {
         let of_records = records.iter().map(|record| self.folder.join(&record.name));
         let mut folders = BTreeSet::from_iter(of_records.filter(|folder| folder.is_dir()));
         folders.insert(self.folder.clone());
+        // The list beside the key may be the only record of a revocation, so it must not be skipped.
+        let own = self.folder.join(Tls::REVOKED);
+        own.exists().then(|| read_file(&own)).transpose()?;
         let earlier = self.own_lists(&folders);
         let epoch = date_time_ymd(1970, 1, 1);
         let revoked = self.revoked(records, &earlier)?.into_iter();
@@ -465,6 +468,17 @@ mod tests {
         let padding = " ".repeat(crate::limits::SECURITY_FILE_BYTES_MAX);
         replace(&path, &(read_file(&path).unwrap() + &padding)).unwrap();
         assert_eq!(authority.own_lists(&folders).len(), 0);
+    }
+
+    #[test]
+    fn a_list_of_the_ca_that_cannot_be_read_is_not_replaced() {
+        let folder = tempfile::tempdir().unwrap();
+        let authority = Authority::create(folder.path()).unwrap();
+        authority.issue("thief", &[], Duration::from_hours(1)).unwrap();
+        let path = folder.path().join(Tls::REVOKED);
+        replace(&path, &" ".repeat(crate::limits::SECURITY_FILE_BYTES_MAX + 1)).unwrap();
+        assert!(authority.revoke("thief").unwrap_err().message.contains(Tls::REVOKED));
+        assert!(read_file(&path).is_err());
     }
 
     #[test]
