@@ -60,6 +60,10 @@ impl Resource {
     #[doc(hidden)]
     #[must_use]
     pub fn linked_partition(&self) -> Option<PartitionId> {
+        // Each lock and unlock comes here, so do not search through other names.
+        if !self.is_session() {
+            return None;
+        }
         let (home, partition) = self.as_str().rsplit_once('/')?;
         LeaseId::of_session(home)?;
         partition.parse().ok().map(PartitionId)
