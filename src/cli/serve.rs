@@ -43,9 +43,9 @@ use crate::types::NodeId;
 /// The maximum time for a graceful stop. If it takes longer, the process exits; acknowledged requests are durable in
 /// any case.
 const STOP_MAX: Duration = Duration::from_secs(10);
+const _: () = assert!(limits::HAND_OVER_TIMEOUT_MAX.as_secs() < STOP_MAX.as_secs());
 /// A blocking thread of tokio ends after this time without work.
 const IDLE_THREAD_MAX: Duration = Duration::from_mins(1);
-const _: () = assert!(limits::HAND_OVER_TIMEOUT_MAX.as_secs() < STOP_MAX.as_secs());
 
 /// Arguments of `kapu serve`.
 #[derive(Debug, clap::Args)]

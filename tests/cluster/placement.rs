@@ -82,8 +82,8 @@ async fn the_replicas_of_lost_nodes_are_replaced_without_an_operator() {
     let mut cluster = Cluster::start_with_flags(5, &["--replace-after", "2s"]).await;
     let (client, ledger) = (cluster.client().await, Ledger::default());
     let load = Load::start(&client, &ledger, 2);
-    // At the founding, all five nodes vote in each partition. Then the votes in three partitions with leaders could be
-    // taken for those in all four, and the second node would be killed too early.
+    // At the founding, all five nodes vote in each partition. While one partition has no leader, the four other nodes
+    // then show twelve votes in the rest. That looks like a complete replacement of the first node.
     await_three_voters(&cluster, 0).await;
     for lost in [1, 2] {
         load.make_progress().await;
