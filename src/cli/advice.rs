@@ -8,7 +8,8 @@ use crate::raft::FollowerStatus;
 use crate::status::{NodeInfo, NodeStatus, PartitionStatus};
 use crate::types::{NodeId, list_nodes};
 
-/// Names the nodes without a reply that partitions need to elect a leader.
+/// Names the nodes without a reply that partitions need to elect a leader. Before the founding, each node says itself
+/// what it waits for.
 pub fn needed_nodes(view: &ClusterView) -> Option<String> {
     let is_down = |info: &NodeInfo| !view.has_replied(info.node);
     let lacks_system = view.lacks_system_leader();
@@ -22,7 +23,7 @@ pub fn needed_nodes(view: &ClusterView) -> Option<String> {
         .filter(|info| is_down(info) && (info.leaderless > 0 || lacks_system && votes_on_map(info.node)))
         .map(|info| info.node)
         .collect();
-    (!needed.is_empty() && !view.is_ready()).then(|| format!(
+    (!needed.is_empty() && view.is_founded() && !view.is_ready()).then(|| format!(
         "partitions without a leader have replicas on node {}. Start these nodes again, and keep their data directories. Only if their disks \
          are lost, see `kapu recover --help` and \"The majority died\" in OPERATIONS.md", list_nodes(&needed)
     ))
@@ -209,11 +210,12 @@ mod tests {
     use super::*;
     use crate::cli::view::tests::status;
     use crate::raft::{Membership, Role};
-    use crate::types::{Index, PartitionId};
+    use crate::types::{ClusterId, Index, PartitionId};
 
     /// Only node 1 replies.
     fn view(role: Role, zones: [&str; 3]) -> ClusterView {
         let mut status = status(1, &[(role, 1)]);
+        status.cluster_id = ClusterId(5);
         status.partitions[0].membership =
             Membership::of_voters(status.nodes.iter().map(|info| (info.node, info.peer_address.clone()))).into();
         for (info, zone) in status.nodes.iter_mut().zip(zones) {
@@ -230,6 +232,14 @@ mod tests {
                 .contains("on node 2. ")
         );
         assert_eq!(needed_nodes(&view(Role::Leader, [""; 3])), None);
+    }
+
+    /// Symptom: the first node of a new cluster was started, and `kapu status` pointed to `kapu recover`.
+    #[test]
+    fn nothing_is_lost_before_the_founding() {
+        let mut view = view(Role::Follower, [""; 3]);
+        view.nodes[0].state.as_mut().unwrap().cluster_id = ClusterId::default();
+        assert_eq!(needed_nodes(&view), None);
     }
 
     /// Symptom: after a drain, all nodes were above their memory limit, and granted no locks.

@@ -77,7 +77,7 @@ pub struct UnlockArgs {
 /// Arguments of `kapu get`.
 #[derive(Debug, clap::Args)]
 pub struct GetArgs {
-    /// The name of the lock
+    /// The name of the lock; for an ephemeral lock of Kahuna's clients, `.ephemeral/NAME`
     #[arg(value_parser = Resource::new)]
     name: Resource,
 }

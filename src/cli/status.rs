@@ -210,7 +210,7 @@ impl Page {
                 .partitions()
                 .into_iter()
                 .chain(view.system())
-                .filter(|partition| view.leader(*partition).is_none())
+                .filter(|partition| view.is_founded() && view.leader(*partition).is_none())
                 .map(|partition| partition.0)
                 .collect(),
             shows_all: true,

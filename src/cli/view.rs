@@ -244,6 +244,12 @@ impl ClusterView {
         self.statuses().find(|status| status.node_id == node)
     }
 
+    /// Whether a node that has replied belongs to a cluster.
+    #[must_use]
+    pub fn is_founded(&self) -> bool {
+        self.statuses().any(|status| status.cluster_id.known().is_some())
+    }
+
     /// Whether `node` has replied.
     #[must_use]
     pub fn has_replied(&self, node: NodeId) -> bool {

@@ -81,6 +81,19 @@ fn a_cluster_that_is_not_founded_has_no_id() {
     );
 }
 
+/// Symptom: 17 lines of zeros followed the one line that said what the node waited for.
+#[test]
+fn partitions_without_a_leader_are_listed_only_after_the_founding() {
+    let lists_partitions = [ClusterId::default(), ClusterId(5)].map(|cluster_id| {
+        let mut one = status(1, &[(Role::Follower, 0)]);
+        one.cluster_id = cluster_id;
+        let mut page = Page::of(&ClusterView::of(vec![("h1:1".into(), Ok(one))]));
+        page.shows_all = false;
+        page.text().contains("PARTITION")
+    });
+    assert_eq!(lists_partitions, [false, true]);
+}
+
 #[test]
 fn the_json_lists_the_same() {
     let json: serde_json::Value = serde_json::to_value(page()).unwrap();
