@@ -350,8 +350,8 @@ impl Query {
 impl Command {
     /// Whether it must be refused if it arrives after its timeout, because it could undo a later command of its client.
     ///
-    /// The others are usually still useful: a node does not repeat the `Leave` of a client that has gone. At worst, a
-    /// late `Leave` costs a repeated call its place, and a late renewal prolongs a hold after its final extend.
+    /// The others are usually still useful. At worst, a late `Leave` costs a repeated call its place, and a late
+    /// renewal prolongs a hold after its final extend.
     pub(crate) fn is_harmful_when_late(&self) -> bool {
         match self {
             Self::Lock(_) | Self::SetInfo { .. } | Self::Extend { is_final: true, .. } => true,

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! - The peer port executes or refuses a request, and never forwards it again. So there are no loops.
-//! - A command is sent again only after a definite refusal, so it takes effect at most once. After a lost attempt, the
-//!   result is `Unknown`. Only the client knows whether it may repeat the command.
+//! - A command of a client is sent again only after a definite refusal, so it takes effect at most once. After a lost
+//!   attempt, the result is `Unknown`. Only the client knows whether it may repeat the command.
 //! - An attempt names the term of its leader. Otherwise a delayed attempt could take effect when that node leads again,
 //!   after the client has repeated the command at another leader, and has sent later ones.
 //! - For the same reason, some commands have a deadline for their arrival (`client/grpc/stream_time.rs`).
@@ -174,6 +174,21 @@ impl Forwarder {
             self.at_leader(&Request::Command(command), deadline, leader_wait_permits)
                 .await,
         );
+    }
+
+    /// Sends the `Leave` of a client that has gone. It is repeated also after a lost attempt, because no client does
+    /// that, and a second one is harmless. If all attempts fail, the place ends with its lease.
+    async fn leave_line(&self, leave: Command, deadline: Duration) {
+        let request = Request::Command(leave);
+        // The slot limits the number of these tasks.
+        let Ok(_slot) = self.admit(&request) else { return };
+        while let Err(error) = self.at_leader(&request, deadline, None).await
+            && error.is_retryable()
+            && self.left(deadline) > 2 * PAUSE_MAX
+            && !self.node().is_stopping()
+        {
+            self.0.clock.sleep(PAUSE_MAX).await;
+        }
     }
 
     /// Makes attempts until one may have taken effect, or until `deadline`.
@@ -396,9 +411,8 @@ impl Drop for LeaveOnDrop<'_> {
         let left = self.forwarder.left(self.deadline).min(TIMEOUT_DEFAULT);
         let is_cancelled = !left.is_zero() && !self.forwarder.node().is_stopping();
         if let Some(leave) = self.leave.take().filter(|_| is_cancelled) {
-            let forwarder = self.forwarder.clone();
-            // If this fails, the place ends with its lease.
-            let leave = async move { drop(forwarder.request(Request::Command(leave), left).await) };
+            let (forwarder, deadline) = (self.forwarder.clone(), self.forwarder.now() + left);
+            let leave = async move { forwarder.leave_line(leave, deadline).await };
             self.forwarder.0.spawn.spawn("leave a line", Box::pin(leave));
         }
     }

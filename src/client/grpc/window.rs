@@ -97,7 +97,7 @@ impl ForwardWindow {
     }
 }
 
-/// A late watch misses events. Nobody repeats a `Leave` that was dropped.
+/// A late watch misses events. After a late `Leave`, a client that has gone may get the lock.
 fn is_urgent(request: &Request) -> bool {
     request.is_needed_for_renewal() || matches!(request, Request::Watch(_) | Request::Command(Command::Leave { .. }))
 }

@@ -6,13 +6,14 @@ use super::*;
 use crate::admin::{AdminCaller, AdminRequest};
 use crate::client::{CallOptions, Caller};
 use crate::env::TokioSpawn;
-use crate::error::{CallError, LeaderHint};
+use crate::error::{CallError, LeaderHint, Overloaded};
 use crate::status::NodeStatus;
 use crate::types::Term;
 
 const TEST_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Gives the options of each request to the test. Then it fails with `error`, or never replies.
+/// Gives the options of each request to the test. Then it fails with `error`, or never replies. A waiter gets no
+/// reply.
 struct Peer {
     sent: mpsc::UnboundedSender<CallOptions>,
     error: Option<CallError>,
@@ -29,11 +30,12 @@ impl Caller for Peer {
         &self,
         _: &str,
         options: CallOptions,
-        _: Request,
+        request: Request,
         _: Duration,
     ) -> BoxFuture<'static, Result<Outcome, CallError>> {
         self.sent.send(options).unwrap();
-        match self.error.clone() {
+        let waits = matches!(request, Request::Command(Command::Lock(wanted)) if wanted.waits);
+        match self.error.clone().filter(|_| !waits) {
             Some(error) => Box::pin(async { Err(error) }),
             None => Box::pin(std::future::pending()),
         }
@@ -184,6 +186,36 @@ async fn a_request_without_a_permit_ends_when_its_leader_is_lost() {
     drop(pair.running.pop());
     assert!(matches!(in_time(request).await, Err(RequestError::Unknown(_))));
     pair.stop().await;
+}
+
+/// Symptom: a client that had gone got the lock, if the leader had failed or was overloaded at that moment.
+#[tokio::test]
+async fn the_leave_of_a_cancelled_waiter_is_repeated() {
+    let (endpoint, reason) = (String::new(), String::new());
+    let overloaded = RequestError::from(Overloaded { what: "", limit: 0 });
+    for error in [CallError::Lost { endpoint, reason }, CallError::Request(overloaded)] {
+        let mut pair = Pair::start(Some(error)).await;
+        in_time(async { while !cancel_and_see_two_leaves(&mut pair).await {} }).await;
+        pair.stop().await;
+    }
+}
+
+/// False if the first node has won an election meanwhile.
+async fn cancel_and_see_two_leaves(pair: &mut Pair) -> bool {
+    elect(&pair.nodes, NodeId(2)).await;
+    let cancel = async {
+        tokio::select! {
+            biased;
+            _ = pair.forwarder.request(lock("a"), TEST_TIME_MAX) => return false,
+            _ = pair.sent.recv() => {}
+        }
+        pair.sent.recv().await.is_some() && pair.sent.recv().await.is_some()
+    };
+    tokio::select! {
+        biased;
+        () = pair.nodes[0].node().wait_for_other_leader(PartitionId(0), NodeId(2)) => false,
+        is_repeated = cancel => is_repeated,
+    }
 }
 
 /// Symptom: a lease of etcd took a lock again after its `Unlock`, and kept it as long as its program ran.
