@@ -49,12 +49,14 @@ pub const PIPELINE_NOTICES_MAX: usize = 256;
 /// The maximum number of requests in progress that a node may forward: all except those in pipelines without `forward`.
 /// It applies separately to waiters, watches, renewals and other requests. Above it, they are refused as overloaded.
 pub const FORWARDED_REQUESTS_MAX: usize = 80 * 1024;
+/// The maximum number of requests that wait for a lock in the pipeline of another node. All its clients share it.
+pub const PEER_PIPELINE_WAITERS_MAX: usize = FORWARDED_REQUESTS_MAX;
 /// The maximum number of requests without a reply that a node has forwarded to one leader. Further ones wait at the
 /// node. The rest of the leader's pipeline is left for renewals. `client/grpc/window.rs` says which requests count.
 pub const FORWARD_WINDOW_REQUESTS: usize = PIPELINE_REQUESTS_MAX / 4 * 3;
 /// The maximum number of tasks that a node runs for clients of REST and etcd, and that can outlive their call: a place
 /// in a line until the node has given it up, the opening of a session, and a revocation. Above it, requests that wait
-/// are refused as overloaded. All of them fit into the pipeline to a leader.
+/// are refused as overloaded.
 pub const PROXY_TASKS_MAX: usize = PIPELINE_WAITERS_MAX;
 /// From this number of tasks on, a `Lock` of etcd first reads from its partition. So calls to a partition without a
 /// leader cannot use up the tasks.

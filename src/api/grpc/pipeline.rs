@@ -86,25 +86,45 @@ enum Kind {
 }
 
 /// The numbers of requests without a yielded reply.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Open {
     /// At most [`limits::PIPELINE_REQUESTS_MAX`].
     in_flight: usize,
-    /// Above [`limits::PIPELINE_WAITERS_MAX`], requests that wait for a lock are refused.
+    /// Above `waiting_max`, requests that wait for a lock are refused.
     waiting: usize,
-    /// The same for events.
+    waiting_max: usize,
+    /// Above [`limits::PIPELINE_WAITERS_MAX`], requests that wait for events are refused.
     watching: usize,
 }
 
 impl Open {
+    const fn new(is_peer: bool) -> Self {
+        Self {
+            in_flight: 0,
+            waiting: 0,
+            waiting_max: match is_peer {
+                true => limits::PEER_PIPELINE_WAITERS_MAX,
+                false => limits::PIPELINE_WAITERS_MAX,
+            },
+            watching: 0,
+        }
+    }
+
     /// Counts a request until its reply was yielded.
     fn add(&mut self, request: &pb::PipelineRequest) -> (Kind, Result<(), RequestError>) {
-        let (kind, what) = match request.operation {
-            Some(Operation::Lock(_)) => (Kind::Waiting, "the requests of this client that wait for a lock"),
-            Some(Operation::Watch(_)) => (Kind::Watching, "the requests of this client that wait for events"),
-            _ => (Kind::InFlight, ""),
+        let (kind, limit, what) = match request.operation {
+            Some(Operation::Lock(_)) => (
+                Kind::Waiting,
+                self.waiting_max,
+                "the requests of this client that wait for a lock",
+            ),
+            Some(Operation::Watch(_)) => (
+                Kind::Watching,
+                limits::PIPELINE_WAITERS_MAX,
+                "the requests of this client that wait for events",
+            ),
+            _ => (Kind::InFlight, 0, ""),
         };
-        let limit = limits::PIPELINE_WAITERS_MAX;
         if kind != Kind::InFlight && *self.count(kind) >= limit {
             self.in_flight += 1;
             return (Kind::InFlight, Err(Overloaded { what, limit }.into()));
@@ -136,8 +156,8 @@ impl Pipeline {
             replies_sent: 0,
             stop: Box::pin(entrance.stopped()),
             peer_since: entrance.is_peer().then(|| SystemClock.now_with_suspend()),
+            open: Open::new(entrance.is_peer()),
             entrance,
-            open: Open::default(),
             is_stopped: false,
             cluster: ClusterId::default(),
             ready,
@@ -333,5 +353,25 @@ impl PendingReply {
 impl Drop for PendingReply {
     fn drop(&mut self) {
         self.reply(&Err(DROPPED), None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Symptom: the waiters of one client filled the pipeline to the leader. The other clients of that node could not
+    /// even take free locks.
+    #[test]
+    fn a_peer_may_send_all_waiters_that_it_has_accepted() {
+        let waiter = pb::PipelineRequest {
+            operation: Some(Operation::Lock(pb::LockRequest::default())),
+            ..Default::default()
+        };
+        let accepted = [false, true].map(|is_peer| {
+            let mut open = Open::new(is_peer);
+            std::iter::from_fn(|| open.add(&waiter).1.ok()).count()
+        });
+        assert_eq!(accepted, [limits::PIPELINE_WAITERS_MAX, limits::FORWARDED_REQUESTS_MAX]);
     }
 }
