@@ -334,14 +334,14 @@ impl Entrance {
         self.port.stopped()
     }
 
-    /// Ends a gRPC stream with an error when the node stops.
-    pub fn replies<T: Send + 'static>(
+    /// Ends a stream of gRPC messages with an error when the node stops.
+    pub fn until_stop<T: Send + 'static>(
         &self,
-        replies: impl Stream<Item = Result<T, Status>> + Send + 'static,
-    ) -> Replies<T> {
+        messages: impl Stream<Item = Result<T, Status>> + Send + 'static,
+    ) -> BoxStream<'static, Result<T, Status>> {
         let port = Arc::clone(&self.port);
         let error = std::iter::once_with(move || port.stop.is_cancelled().then(|| Err(Status::unavailable(STOPPING))));
-        replies
+        messages
             .take_until(self.stopped())
             .chain(stream::iter(error.flatten()))
             .boxed()

@@ -83,12 +83,12 @@ impl Health for HealthApi {
         if !is_known(&request) {
             // `grpc.health.v1` requires that the watch of an unknown service stays open.
             let unknown = stream::iter([Ok(reply(ServingStatus::ServiceUnknown))]).chain(stream::pending());
-            return Ok(Response::new(entrance.replies(unknown)));
+            return Ok(Response::new(entrance.until_stop(unknown)));
         }
         let changes = stream::unfold((entrance.watch_readiness(), None), |(mut readiness, last)| async move {
             let is_ready = *readiness.wait_for(|is_ready| Some(*is_ready) != last).await.ok()?;
             Some((Ok(health(is_ready)), (readiness, Some(is_ready))))
         });
-        Ok(Response::new(entrance.replies(changes)))
+        Ok(Response::new(entrance.until_stop(changes)))
     }
 }

@@ -1,9 +1,11 @@
 """Kahuna's protocol through a follower. The same cases run over gRPC and over plain HTTP."""
 
+import queue
 import time
 
 import grpc
 import kahuna_pb2 as kahuna
+import kahuna_pb2_grpc as kahuna_grpc
 import pytest
 from google.protobuf.unknown_fields import UnknownFieldSet
 
@@ -129,6 +131,29 @@ def test_a_batch_continues_after_a_request_without_a_payload(follower, name):
     empty = kahuna.BatchClientLockRequest(RequestId=1)
     valid = kahuna.BatchClientLockRequest(Type=kahuna.GET_LOCK, RequestId=2, GetLock={"Resource": name})
     assert sorted(reply.RequestId for reply in GrpcLocker(follower).batch([empty, valid])) == [1, 2]
+
+
+def test_a_node_that_stops_answers_each_request_of_a_batch_that_takes_a_lock(cluster, follower, name):
+    """Symptom: the stop cut the stream, and some locks were held although their clients had no reply."""
+    requests, answered = queue.SimpleQueue(), set()
+
+    def send(number):
+        wanted = {"Resource": f"{name}/{number}", "Owner": b"a", "ExpiresMs": LONG_MS, "Durability": kahuna.PERSISTENT}
+        requests.put(kahuna.BatchClientLockRequest(Type=kahuna.TRY_LOCK, RequestId=number, TryLock=wanted))
+
+    for number in range(200):
+        send(number)
+    with pytest.raises(grpc.RpcError, match="UNAVAILABLE"):
+        for reply in kahuna_grpc.LockerStub(follower.channel()).BatchClientLockRequests(iter(requests.get, None)):
+            send(200 + len(answered))
+            answered.add(f"{name}/{reply.RequestId}")
+            if len(answered) == 100:
+                follower.process.terminate()
+    requests.put(None)
+    assert follower.process.wait(TIMEOUT) == 0
+    follower.kill()
+    sent = {f"{name}/{number}" for number in range(200 + len(answered))}
+    assert [resource for resource in sent - answered if cluster.nodes[1].holder(resource)] == []
 
 
 def test_a_lock_stays_held_when_its_leader_is_killed(locker, cluster, name, partition):

@@ -86,7 +86,7 @@ impl pb::election_server::Election for EtcdApi {
                 Ok(Some((etcd.leader_response(resource, holder), (holders, waiter))))
             }
         });
-        let mut leaders = entrance.replies(leaders);
+        let mut leaders = entrance.until_stop(leaders);
         // As in etcd, the headers come with the first leader. `eetcd` fails if they come alone.
         let first = leaders.try_next().await?;
         Ok(Response::new(stream::iter(first.map(Ok)).chain(leaders).boxed()))

@@ -116,7 +116,7 @@ impl pb::lease_server::Lease for EtcdApi {
         let renew = move |request: pb::LeaseKeepAliveRequest| etcd.clone().renew(request.id);
         let (connection, slow) = (entrance.connection.clone(), entrance.slow_keep_alives());
         let renewals = answer_keep_alives(entrance.stream_task(), connection, slow, requests.into_inner(), renew);
-        Ok(Response::new(entrance.replies(renewals)))
+        Ok(Response::new(entrance.until_stop(renewals)))
     }
 
     async fn lease_time_to_live(
