@@ -120,12 +120,8 @@ impl LockHandle {
             {
                 Err(InvalidInput::LeaseLink)
             }
-            // A link ends with its session. Nobody could release one that has another owner.
-            Command::Lock(wanted)
-                if wanted.resource.linked_partition().is_some() && wanted.owner.session().is_none() =>
-            {
-                Err(InvalidInput::LeaseLink)
-            }
+            // A link ends with its home session. Nobody could release one that has another owner.
+            Command::Lock(wanted) if wanted.resource.is_link_of_another(&wanted.owner) => Err(InvalidInput::LeaseLink),
             // A node without a cluster may not know the number of partitions.
             Command::Lock(wanted)
                 if let Some(session) = wanted.owner.session()

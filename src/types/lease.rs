@@ -68,6 +68,13 @@ impl Resource {
         LeaseId::of_session(home)?;
         partition.parse().ok().map(PartitionId)
     }
+
+    /// Whether this is the link of a lease, and `owner` is not its home session.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_link_of_another(&self, owner: &Owner) -> bool {
+        self.linked_partition().is_some() && self.as_str().rsplit_once('/').map(|(home, _)| home) != owner.session()
+    }
 }
 
 #[cfg(test)]

@@ -186,6 +186,8 @@ def test_no_forced_release_makes_a_keep_alive_skip_a_lock(cluster, follower, nam
     assert "etcdctl lease revoke" in force(f"{session}/{partition}", code=2)
     assert follower.post("/v1/unlock", resource=f"{session}/{partition}", owner=session).status_code == 400
     assert follower.holder(f"{session}/{partition}")
-    assert follower.post("/v1/lock", resource=f"{session}/{home}", owner="x", ttl_ms=LONG_MS).status_code == 400
+    for owner in "x", f".session/{home}/other":
+        refusal = follower.post("/v1/lock", resource=f"{session}/{home}", owner=owner, ttl_ms=LONG_MS)
+        assert refusal.status_code == 400 and "etcdctl lease revoke" in refusal.text
     assert f"owners end with {lease:016x}" in force(session, code=0)
     assert follower.holder(name)["owner"].endswith(f"{lease:016x}")
