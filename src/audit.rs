@@ -12,6 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use crate::clock::{Clock as _, SystemClock, millis};
 use crate::hlc::YEAR_9999_END_MS;
+use crate::limits::PARTITION_TIME_AHEAD_MS_MAX;
 
 /// The tracing target.
 pub const TARGET: &str = "kapu::audit";
@@ -36,10 +37,36 @@ pub fn time(at_ms: u64) -> impl Display {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at_ms.min(YEAR_9999_END_MS)))
 }
 
+/// The time of this node, if the time of an entry is far ahead of it. The entry may have a wrong time then.
+pub(crate) fn node_time_if_behind(at_ms: u64) -> Option<String> {
+    let now_ms = millis(SystemClock.wall());
+    (at_ms.saturating_sub(now_ms) > PARTITION_TIME_AHEAD_MS_MAX).then(|| time(now_ms).to_string())
+}
+
 /// Writes one line, with its time in milliseconds since the Unix epoch, the name of the event, and more fields.
 macro_rules! record {
     ($at_ms:expr, $event:expr, $($fields:tt)+) => {
-        tracing::trace!(target: $crate::audit::TARGET, time = %$crate::audit::time($at_ms), event = %$event, $($fields)+)
+        tracing::trace!(
+            target: $crate::audit::TARGET,
+            time = %$crate::audit::time($at_ms),
+            node_time = $crate::audit::node_time_if_behind($at_ms),
+            event = %$event,
+            $($fields)+
+        )
     };
 }
 pub(crate) use record;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Symptom: the clock of a leader was a day ahead for a moment. For that day, all lines had the same time.
+    #[test]
+    fn a_line_with_a_time_in_the_future_also_has_the_time_of_the_node() {
+        let now_ms = millis(SystemClock.wall());
+        let tomorrow_ms = now_ms + 24 * 60 * 60 * 1000;
+        assert!(node_time_if_behind(tomorrow_ms).unwrap() < time(tomorrow_ms).to_string());
+        assert_eq!([NOW, 1, now_ms].map(node_time_if_behind), [None, None, None]);
+    }
+}

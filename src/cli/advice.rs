@@ -1,9 +1,10 @@
-//! What `kapu status` and `kapu node list` say about replicas that are in danger.
+//! What `kapu status` and `kapu node list` say about replicas that are in danger, or need attention.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use crate::cli::view::ClusterView;
-use crate::limits::TOLERANT_VOTERS_MIN;
+use crate::limits::{PARTITION_TIME_AHEAD_MS_MAX, TOLERANT_VOTERS_MIN};
 use crate::raft::FollowerStatus;
 use crate::status::{NodeInfo, NodeStatus, PartitionStatus};
 use crate::types::{NodeId, list_nodes};
@@ -189,6 +190,18 @@ pub fn lacks_memory(view: &ClusterView, node: NodeId) -> Option<String> {
     })
 }
 
+/// Warns of partitions whose time is far ahead of the `wall` clock of this machine.
+pub fn time_ahead(view: &ClusterView, wall: Duration) -> Option<String> {
+    let ms_ahead = |replica: &PartitionStatus| replica.applied_at.map_or(0, |time| time.ms_ahead_of(wall));
+    let partitions = name_partitions(view, |replica| ms_ahead(replica) > PARTITION_TIME_AHEAD_MS_MAX)?;
+    let most = Duration::from_secs(view.leaders().map(|(_, replica)| ms_ahead(replica) / 1000).max()?);
+    Some(format!(
+        "the time of {partitions} is up to {} ahead of the clock of this machine. If this clock is right, events and the audit log \
+         have wrong times; leases are not affected. See \"A clock was ahead\" in OPERATIONS.md",
+        humantime::format_duration(most)
+    ))
+}
+
 /// The nodes that keep the cluster below the feature level of the others.
 pub fn upgrade(view: &ClusterView) -> Option<String> {
     let views = view.statuses().map(|status| &status.nodes);
@@ -356,6 +369,22 @@ mod tests {
         let warning = lagging_nodes(&before, &view_with_followers(600, 499)).unwrap();
         assert!(warning.starts_with("node 2 lacks"), "{warning}");
         assert_eq!(lagging_nodes(&before, &view_with_followers(9000, 500)), None);
+    }
+
+    /// Symptom: after a clock was corrected, all events of a partition had the same time, and nothing warned of it.
+    #[test]
+    fn a_partition_whose_time_is_far_ahead_gets_a_warning() {
+        let view = view(Role::Leader, [""; 3]);
+        let time = Duration::from_millis(view.leaders().next().unwrap().1.applied_at.unwrap().millis());
+        let warning = time_ahead(&view, time - Duration::from_hours(2)).unwrap();
+        assert!(
+            warning.starts_with("the time of 1 partition is up to 2h ahead"),
+            "{warning}"
+        );
+        assert_eq!(
+            time_ahead(&view, time - Duration::from_millis(PARTITION_TIME_AHEAD_MS_MAX)),
+            None
+        );
     }
 
     #[test]

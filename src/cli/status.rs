@@ -63,6 +63,7 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
         .chain(&advice::needed_nodes(&view))
         .chain(&advice::about_placement(&view))
         .chain(&advice::upgrade(&view))
+        .chain(&advice::time_ahead(&view, SystemClock.wall()))
         .for_each(note);
     let missing = page
         .nodes
