@@ -1,7 +1,7 @@
 //! A TCP connection, with or without TLS.
 //!
-//! Connections last for months. So the certificate of the other side is verified again when the files change, and once
-//! a minute while `Tls::reload` is called.
+//! Connections last for months. So the certificate of the other side is verified again when the files change, and at
+//! intervals while `Tls::reload` is called.
 
 use std::io;
 use std::pin::Pin;
@@ -145,7 +145,12 @@ async fn connect_any(address: &str) -> io::Result<TcpStream> {
 impl Secured {
     fn verify(&mut self) -> Result<(), rustls::Error> {
         let revision = self.tls.revision();
-        if self.verified.is_outdated_by(revision) {
+        let interval = match self.stream {
+            // Only a node reloads at intervals, so the other side is a peer.
+            TlsStream::Client(_) => limits::PEER_CERTIFICATE_CHECK_INTERVAL,
+            TlsStream::Server(_) => limits::CERTIFICATE_CHECK_INTERVAL,
+        };
+        if self.verified.is_outdated_by(revision, interval) {
             let (configs, chain) = (
                 self.tls.configs(),
                 self.stream.get_ref().1.peer_certificates().unwrap_or_default(),

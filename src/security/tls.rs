@@ -13,10 +13,10 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
 
 use super::FileError;
 use crate::clock::{Clock as _, SystemClock};
-use crate::limits::CERTIFICATE_CHECK_INTERVAL;
 pub(super) use configs::explain;
 use configs::{Configs, Role};
 use files::Files;
@@ -192,7 +192,7 @@ pub(super) struct Revision {
 
 impl Revision {
     /// Whether a check must be repeated. Each connection has its own time, so they do not all compute at once.
-    pub const fn is_outdated_by(self, now: Self) -> bool {
-        self.files != now.files || now.seconds >= self.seconds + CERTIFICATE_CHECK_INTERVAL.as_secs()
+    pub const fn is_outdated_by(self, now: Self, interval: Duration) -> bool {
+        self.files != now.files || now.seconds >= self.seconds + interval.as_secs()
     }
 }

@@ -344,6 +344,17 @@ def test_an_intermediate_certificate_that_expires_is_reported(tmp_path):
     assert end < time.time() + 31 * 86_400
 
 
+def test_a_node_whose_certificate_expires_loses_its_partitions(tmp_path):
+    """Symptom: it continued to lead for up to a minute, although no client and no forwarder could connect to it."""
+    with SecureCluster(tmp_path, [], ["--priority", 9], []) as cluster:
+        first, second, _ = cluster.nodes
+        second.kill()
+        kapu("certs", "node", cluster.certs, "node-2", "--hosts", "127.0.0.1", "--valid", "8s")
+        second.start()
+        second.logs("has expired")
+        cluster.admin.run(first, "try-lock", "a", "--timeout", "30s")
+
+
 def test_an_audit_log_that_loses_lines_fails_the_check(tmp_path):
     folder = tmp_path / "audit"
     folder.mkdir()
