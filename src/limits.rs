@@ -56,8 +56,8 @@ pub const REVISIONS_SKIPPED: u64 = 1 << 32;
 /// The maximum first token of a cluster that replaces another one. It leaves enough tokens for more than 2^62 grants.
 pub const FIRST_TOKEN_MAX: u64 = 1 << 62;
 /// While leases are held and no commands are proposed, the minimum pause between two stamps of log time, in
-/// milliseconds. If all replicas restart, leases become longer by the time since the last stamp. It is less than a
-/// second, so that each stamp is durable within a second.
+/// milliseconds. If the next leader has restarted, leases become longer by the time since the last stamp. It is less
+/// than a second, so that each stamp is durable within a second.
 pub const STAMP_PAUSE_MS_MIN: u64 = 800;
 /// The maximum pause between these stamps, used while there are only long leases, in milliseconds: a little less than a
 /// minute.

@@ -58,9 +58,9 @@ fn after(stamp: LogTime, since: Duration, now: Duration) -> LogTime {
 /// The log time at which a leader writes a stamp although no command is proposed. `stamped` is the last stamp,
 /// `commanded` the log time of the last applied command, and `deadline` the end of the first lease.
 ///
-/// If all replicas restart, the time since the last stamp is lost, and leases become longer by it. That may be up to 1
-/// % of a lease, within limits. The time from the last command to the first end of a lease is a lower bound for all
-/// held leases: each of them existed when that command was applied, and has not ended.
+/// If the next leader has restarted, the time since the last stamp is lost, and leases become longer by it. That may be
+/// up to 1 % of a lease, within limits. The time from the last command to the first end of a lease is a lower bound for
+/// all held leases: each of them existed when that command was applied, and has not ended.
 #[must_use]
 pub fn stamp_due(stamped: LogTime, commanded: LogTime, deadline: LogTime) -> LogTime {
     let shortest_ms = commanded.until(deadline);
