@@ -394,8 +394,8 @@ pub const STRANGER_READ_BYTES_MAX: usize = 256;
 pub const EVICTION_CANDIDATES_MAX: usize = PEER_CONNECTIONS_MAX;
 /// How long a connection may stay open after its certificate has expired.
 pub const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// The same for the connections of a node to its peers. A peer with an expired certificate leads for this time, although
-/// nobody can connect to it. So this must be below the default timeout of clients.
+/// The same for the connections of a node to its peers. A peer with an expired certificate leads for this time,
+/// although nobody can connect to it. So this must be below the default timeout of clients.
 pub const PEER_CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum size of a file with certificates, keys or identities, in bytes.
 pub const SECURITY_FILE_BYTES_MAX: usize = 4 * 1024 * 1024;

@@ -146,7 +146,7 @@ impl Secured {
     fn verify(&mut self) -> Result<(), rustls::Error> {
         let revision = self.tls.revision();
         let interval = match self.stream {
-            // Only a node reloads at intervals, so the other side is a peer.
+            // These are few. A node can have thousands of connections from clients.
             TlsStream::Client(_) => limits::PEER_CERTIFICATE_CHECK_INTERVAL,
             TlsStream::Server(_) => limits::CERTIFICATE_CHECK_INTERVAL,
         };
