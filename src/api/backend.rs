@@ -21,7 +21,7 @@ pub trait Backend: Send + Sync + 'static {
     /// `reply` is called exactly once, on any thread, possibly before this returns.
     fn submit_locally(&self, request: Request, timeout: Duration, reply: OutcomeCallback);
     /// Executes a request at its leader. By default, only if that is this node. `leader_wait_permits` is as for
-    /// [`Forwarder::request_with_limit`].
+    /// [`Forwarder::request_with_permits`].
     fn request<'a>(
         &'a self,
         request: Request,
@@ -123,7 +123,7 @@ impl Backend for Forwarder {
         timeout: Duration,
         leader_wait_permits: Option<&'a Semaphore>,
     ) -> BoxFuture<'a, Result<Outcome, RequestError>> {
-        Box::pin(self.request_with_limit(request, timeout, leader_wait_permits))
+        Box::pin(self.request_with_permits(request, timeout, leader_wait_permits))
     }
 
     fn leader_address(&self, partition: PartitionId) -> Option<String> {

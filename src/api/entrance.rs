@@ -51,10 +51,11 @@ pub struct Entrance {
     pub leader_wait_permits: Option<Arc<Semaphore>>,
 }
 
-/// An outcome, and where it comes from.
+/// An outcome, and where to send the next request for its partition.
 pub struct Answered {
     pub outcome: Outcome,
-    /// The client address of the leader, if that is another node.
+    /// The client address of the leader that this node knows now, if that is another node. After an election, it may
+    /// not be the node that has answered.
     pub leader: Option<String>,
 }
 

@@ -200,7 +200,8 @@ fn routes(options: &Options) -> Routes {
     Routes::from(all)
 }
 
-/// What other nodes may forward to the port for peers.
+/// What other nodes may forward to the port for peers. They send lock requests only through a pipeline; the unary calls
+/// are served because they belong to the same gRPC service.
 fn forwarded_routes() -> Routes {
     // These routes answer unknown paths with `UNIMPLEMENTED`. A plain router would send 404.
     Routes::from(Routes::default().into_axum_router().merge(grpc::router()))

@@ -39,15 +39,17 @@ pub const CLIENT_STREAM_WINDOW_BYTES: u32 = 64 * 1024;
 pub const ENDED_CALL_READ_TIME_MAX: Duration = Duration::from_secs(1);
 /// The flow control window of a client's connection.
 pub const CLIENT_CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
-/// The maximum number of waiting requests in one pipeline. At the limit, the stream is not read.
+/// The maximum number of requests in progress in one pipeline, without waiters and watches. At the limit, the stream is
+/// not read.
 pub const PIPELINE_REQUESTS_MAX: usize = 4 * 1024;
 /// The maximum number of requests in one pipeline that wait for a lock, and separately for events. Above it, they are
 /// refused as overloaded.
 pub const PIPELINE_WAITERS_MAX: usize = 16 * 1024;
 /// The maximum number of forced releases that a client has not read in one pipeline. It is not told of further ones.
 pub const PIPELINE_NOTICES_MAX: usize = 256;
-/// The maximum number of requests in progress that a node may forward: all except those in pipelines without `forward`.
-/// It applies separately to waiters, watches, renewals and other requests. Above it, they are refused as overloaded.
+/// The maximum number of requests in the forwarder, also for partitions that this node leads. Pipelines without
+/// `forward` bypass it. It applies separately to waiters, watches, renewals and other requests. Above it, they are
+/// refused as overloaded.
 pub const FORWARDED_REQUESTS_MAX: usize = 80 * 1024;
 /// The maximum number of requests that wait for a lock in the pipeline of another node. All its clients share it.
 pub const PEER_PIPELINE_WAITERS_MAX: usize = FORWARDED_REQUESTS_MAX;

@@ -98,19 +98,19 @@ impl Forwarder {
     }
 
     /// Executes a request at the leader of its partition, which may be this node. `timeout` is as for
-    /// [`LockHandle::submit`]; this returns within 1.25 times `timeout`.
+    /// [`LockHandle::submit`], but `Duration::MAX` means [`TIMEOUT_DEFAULT`]. This returns within 1.25 times that.
     ///
     /// If the future of a request that waits for a lock is dropped before the timeout, the request leaves the line.
     ///
     /// # Errors
     /// [`RequestError::NotLeader`] if no leader was reached in time, or the error of the leader.
     pub async fn request(&self, request: Request, timeout: Duration) -> Result<Outcome, RequestError> {
-        self.request_with_limit(request, timeout, None).await
+        self.request_with_permits(request, timeout, None).await
     }
 
     /// The same, but the request needs one of `leader_wait_permits` to wait for a leader that is missing or cannot be
     /// reached. Without one, the error is `NotLeader` at once, or `Unknown` if the leader is lost during an attempt.
-    pub(crate) async fn request_with_limit(
+    pub(crate) async fn request_with_permits(
         &self,
         request: Request,
         timeout: Duration,
@@ -176,8 +176,9 @@ impl Forwarder {
         );
     }
 
-    /// Sends the `Leave` of a client that has gone. It is repeated also after a lost attempt, because no client does
-    /// that, and a second one is harmless. If all attempts fail, the place ends with its lease.
+    /// Sends the `Leave` of a client that has gone, until one attempt has an outcome. A late copy never ends a hold. At
+    /// worst, it costs a new call of the same acquisition its place. If all attempts fail, the place ends with its
+    /// lease.
     async fn leave_line(&self, leave: Command, deadline: Duration) {
         let request = Request::Command(leave);
         // The slot limits the number of these tasks.
@@ -214,7 +215,7 @@ impl Forwarder {
             let (known, term) = (self.node().leader(partition), self.node().term(partition));
             if let Some((leader, term)) = route((known, term), hint.take()) {
                 // If a firewall drops the packets, each attempt takes long to fail.
-                if permit.is_missing() && self.is_unreachable(leader) && !permit.try_take() {
+                if permit.needs_one() && self.is_unreachable(leader) && !permit.try_take() {
                     return Err(self.no_leader(partition));
                 }
                 let options = CallOptions { term, ..cluster.into() };
@@ -236,7 +237,8 @@ impl Forwarder {
                 }
             }
             // If the first attempt is redirected, the leader has only moved. That needs no permit.
-            let has_moved = hint.is_some() && pause == PAUSE_MIN;
+            let is_first_round = pause == PAUSE_MIN;
+            let has_moved = hint.is_some() && is_first_round;
             let may_retry = has_moved || permit.try_take();
             if !may_retry || self.left(deadline) <= 2 * pause {
                 return Err(self.no_leader(partition));
@@ -248,7 +250,7 @@ impl Forwarder {
 
     /// Completes if the partition loses its leader during an attempt, and the request gets no permit.
     async fn wait_for_lost_leader(&self, partition: PartitionId, permit: &mut LeaderWaitPermit<'_>) {
-        while permit.is_missing() {
+        while permit.needs_one() {
             self.0.clock.sleep(LEADER_CHECK_INTERVAL).await;
             if self.node().leader(partition).is_none() && !permit.try_take() {
                 return;
@@ -274,7 +276,7 @@ impl Forwarder {
         timeout: Duration,
     ) -> Result<Outcome, RequestError> {
         let partition = request.partition(self.node().partitions());
-        // Clients wait a third longer than the timeout, and an error must reach them before that.
+        // `timeout` is 3/4 of the time of the client. So after `patience`, 1/16 is left for the error to reach it.
         let patience = timeout.saturating_add(timeout / 4);
         if leader == self.node().id() {
             return tokio::select! {
@@ -384,20 +386,21 @@ struct LeaderWaitPermit<'a> {
 }
 
 impl LeaderWaitPermit<'_> {
-    const fn is_missing(&self) -> bool {
+    const fn needs_one(&self) -> bool {
         self.pool.is_some() && self.taken.is_none()
     }
 
-    /// Takes the permit if it is missing. Returns whether the request may wait.
+    /// Takes a permit if the request needs one. Returns whether the request may wait.
     fn try_take(&mut self) -> bool {
-        if self.is_missing() {
+        if self.needs_one() {
             self.taken = self.pool.and_then(|pool| pool.try_acquire().ok());
         }
-        !self.is_missing()
+        !self.needs_one()
     }
 }
 
-/// Takes a request out of its line if the client has cancelled it, or has disconnected.
+/// Takes a request out of its line if the client has cancelled it, or has disconnected. For REST and etcd,
+/// `client/proxy/waiting.rs` also gives up the place: it covers the time between two requests, and a stop of the node.
 struct LeaveOnDrop<'a> {
     forwarder: &'a Forwarder,
     /// `None` after the request has a result.

@@ -78,7 +78,7 @@ pub struct Place {
     pub seq: u64,
     /// The number of its first sector. The ring numbers sectors in the order of writing, so the numbers keep growing
     /// when it returns to the start of the file. Zero for the other engines.
-    pub first_sector: u64,
+    pub first_number: u64,
     /// The position of its first sector in the file.
     pub position: u64,
 }
@@ -87,16 +87,16 @@ impl Place {
     /// The place of the first blob of a new file.
     pub const FIRST: Self = Self {
         seq: 1,
-        first_sector: 1,
+        first_number: 1,
         position: 1,
     };
 
     /// The place of a blob that has no sectors.
     const fn of_row(seq: u64) -> Self {
-        let (first_sector, position) = (0, 0);
+        let (first_number, position) = (0, 0);
         Self {
             seq,
-            first_sector,
+            first_number,
             position,
         }
     }

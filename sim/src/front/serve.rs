@@ -51,6 +51,8 @@ pub async fn serve(started: Started) {
     }
 }
 
+/// The counterpart of `Pipeline::submit` in `src/api/grpc/pipeline.rs`, which needs gRPC. Keep their checks equal. In
+/// production, the port for peers has no forwarder; here, an assertion checks that no node asks for one.
 fn submit((forwarder, spawn): (&Forwarder, &dyn Spawn), port: &Port, from: SocketAddr, session: u64, frame: &Frame) {
     let Ok(request) = pb::PipelineRequest::decode(frame.body.clone()) else {
         return;

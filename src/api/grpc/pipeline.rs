@@ -113,19 +113,18 @@ impl Open {
     /// Counts a request until its reply was yielded.
     fn add(&mut self, request: &pb::PipelineRequest) -> (Kind, Result<(), RequestError>) {
         let (kind, limit, what) = match request.operation {
-            Some(Operation::Lock(_)) => (
-                Kind::Waiting,
-                self.waiting_max,
-                "the requests of this client that wait for a lock",
-            ),
+            Some(Operation::Lock(_)) => (Kind::Waiting, self.waiting_max, "the number of waiters in one pipeline"),
             Some(Operation::Watch(_)) => (
                 Kind::Watching,
                 limits::PIPELINE_WAITERS_MAX,
-                "the requests of this client that wait for events",
+                "the number of watches in one pipeline",
             ),
-            _ => (Kind::InFlight, 0, ""),
+            _ => {
+                self.in_flight += 1;
+                return (Kind::InFlight, Ok(()));
+            }
         };
-        if kind != Kind::InFlight && *self.count(kind) >= limit {
+        if *self.count(kind) >= limit {
             self.in_flight += 1;
             return (Kind::InFlight, Err(Overloaded { what, limit }.into()));
         }

@@ -96,7 +96,7 @@ impl Locker for LockerApi {
         batch_entrance.leader_wait_permits = Some(Semaphore::new(limits::BATCH_LEADER_WAITS_MAX).into());
         let answer = move |request| answer_in_batch(batch_entrance.clone(), request).map(Ok);
         let connection = entrance.connection.clone();
-        // A stop ends only the requests. Those in progress may take locks, so they need their replies.
+        // At a stop, read no further requests, but answer those in progress: they may have taken locks.
         let requests = entrance.until_stop(requests.into_inner());
         let answers = answer_each(entrance.stream_task(), connection, requests, answer);
         Ok(Response::new(Box::pin(answers)))

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
-use super::pipeline::{Calls, NoReply, Outgoing, Pipeline, Place, Sent};
+use super::pipeline::{Calls, NoReply, Outgoing, Pipeline, SendPermit, Sent};
 use super::{GrpcCaller, Listeners, Target};
 use crate::client::CallOptions;
 use crate::clock::{BoxFuture, Clock};
@@ -100,15 +100,15 @@ impl Connection {
     ) -> BoxFuture<'static, Result<Outcome, CallError>> {
         Box::pin(async move {
             // The future that waits is boxed: it is large and rarely needed.
-            let (pipeline, place) = match self
+            let (pipeline, permit) = match self
                 .live()
-                .and_then(|live| live.try_reserve().map(|place| (live, place)))
+                .and_then(|live| live.try_reserve().map(|permit| (live, permit)))
             {
                 Some(ready) => ready,
-                None => Box::pin(self.wait_for_place(&mut timer)).await?,
+                None => Box::pin(self.wait_for_room(&mut timer)).await?,
             };
             let mut call = pipeline
-                .send(place, (options, request), deadline)
+                .send(permit, (options, request), deadline)
                 .map_err(|reason| self.unreachable(reason))?;
             let answer = tokio::select! {
                 biased;
@@ -129,22 +129,22 @@ impl Connection {
         })
     }
 
-    /// Waits for an open stream, and for a place in its send queue.
-    async fn wait_for_place(
+    /// Waits for an open stream, and for room in its send queue.
+    async fn wait_for_room(
         self: &Arc<Self>,
         timer: &mut BoxFuture<'static, ()>,
-    ) -> Result<(Arc<Pipeline>, Place), CallError> {
+    ) -> Result<(Arc<Pipeline>, SendPermit), CallError> {
         let pipeline = tokio::select! {
             biased;
             pipeline = self.pipeline() => pipeline?,
             () = &mut *timer => return Err(self.unreachable("the timeout ended before a connection was open".to_owned())),
         };
-        let place = tokio::select! {
+        let permit = tokio::select! {
             biased;
-            place = pipeline.reserve() => place.map_err(|reason| self.unreachable(reason))?,
+            permit = pipeline.reserve() => permit.map_err(|reason| self.unreachable(reason))?,
             () = timer => return Err(self.queue_full()),
         };
-        Ok((pipeline, place))
+        Ok((pipeline, permit))
     }
 
     /// Requests the status of the node until `timer` completes.

@@ -53,7 +53,7 @@ pub struct Pipeline {
 }
 
 /// Room for one request in the send queue.
-pub type Place = mpsc::OwnedPermit<Queued>;
+pub type SendPermit = mpsc::OwnedPermit<Queued>;
 
 /// A request in the send queue.
 pub struct Queued {
@@ -154,13 +154,13 @@ impl Pipeline {
         Self { channel, queue, calls }
     }
 
-    /// A place in the send queue, if one is free.
-    pub fn try_reserve(&self) -> Option<Place> {
+    /// A permit in the send queue, if one is free.
+    pub fn try_reserve(&self) -> Option<SendPermit> {
         self.queue.clone().try_reserve_owned().ok()
     }
 
-    /// Waits for such a place. The error says why the stream has broken.
-    pub async fn reserve(&self) -> Result<Place, String> {
+    /// Waits for room. The error says why the stream has broken.
+    pub async fn reserve(&self) -> Result<SendPermit, String> {
         self.queue
             .clone()
             .reserve_owned()
@@ -174,7 +174,7 @@ impl Pipeline {
     /// A text for users, if the stream has broken and the request was not sent.
     pub fn send(
         &self,
-        place: Place,
+        permit: SendPermit,
         (options, request): (CallOptions, Request),
         deadline: Duration,
     ) -> Result<Call, String> {
@@ -186,7 +186,7 @@ impl Pipeline {
             trace: trace::current(),
             deadline,
         };
-        place.send(queued);
+        permit.send(queued);
         Ok(call)
     }
 

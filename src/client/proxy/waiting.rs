@@ -27,7 +27,8 @@ const GIVE_UP_MAX: Duration = Duration::from_mins(10);
 const LATE_MAX: Duration = Duration::from_secs(15);
 const _: () = assert!(2 * limits::PEER_PING_INTERVAL.as_secs() + ATTEMPT_MAX.as_secs() < LATE_MAX.as_secs());
 
-/// A place in a line. Dropping it sends the command that gives it up.
+/// A place in a line. Dropping it sends the command that gives it up. If a request is in progress, the forwarder also
+/// sends a `Leave`.
 pub(super) struct Place {
     proxy: Proxy,
     give_up: Option<(Command, OwnedSemaphorePermit)>,

@@ -114,7 +114,7 @@ impl Pair {
         let (forwarder, permits) = (self.forwarder.clone(), Arc::clone(leader_wait_permits));
         Box::pin(async move {
             forwarder
-                .request_with_limit(try_lock("a"), 2 * TEST_TIME_MAX, Some(&permits))
+                .request_with_permits(try_lock("a"), 2 * TEST_TIME_MAX, Some(&permits))
                 .await
         })
     }

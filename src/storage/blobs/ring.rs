@@ -48,12 +48,12 @@ const READ_MAX: u64 = 2048;
 /// The place of the head.
 const HEAD: Place = Place {
     seq: 0,
-    first_sector: 0,
+    first_number: 0,
     position: 0,
 };
 /// The numbers of sectors that belong to no blob yet.
 const UNUSED: Place = Place {
-    first_sector: 1,
+    first_number: 1,
     ..HEAD
 };
 
@@ -114,7 +114,7 @@ impl Ring {
         content.extend(u32::try_from(blob.len()).expect("a blob is below 4 GiB").to_le_bytes());
         content.extend(blob);
         let mut bytes = Vec::with_capacity(content.len().div_ceil(PAYLOAD) * SECTOR);
-        for (number, payload) in (place.first_sector..).zip(content.chunks(PAYLOAD)) {
+        for (number, payload) in (place.first_number..).zip(content.chunks(PAYLOAD)) {
             let start = bytes.len();
             bytes.extend(payload);
             bytes.resize(start + PAYLOAD, 0);
@@ -155,7 +155,7 @@ impl Ring {
         let Some(first) = self.read_sectors(place.position, 1)? else {
             return Ok(Err(NoBlob::Unwritten));
         };
-        let (epoch, start) = match self.inspect(&first, place.seq, place.first_sector) {
+        let (epoch, start) = match self.inspect(&first, place.seq, place.first_number) {
             Found::Expected { epoch, payload } => (epoch, payload),
             Found::Earlier => return Ok(Err(NoBlob::Unwritten)),
             Found::Damaged => return Ok(Err(NoBlob::Damaged)),
@@ -166,7 +166,7 @@ impl Ring {
             return Ok(Err(NoBlob::Unwritten));
         };
         let mut blob = start.to_vec();
-        for (number, sector) in (place.first_sector + 1..).zip(rest.chunks(SECTOR)) {
+        for (number, sector) in (place.first_number + 1..).zip(rest.chunks(SECTOR)) {
             match self.inspect(sector, place.seq, number) {
                 Found::Expected { epoch: other, payload } if other == epoch => blob.extend(payload),
                 Found::Expected { .. } | Found::Earlier => return Ok(Err(NoBlob::Unwritten)),
@@ -199,7 +199,7 @@ impl Ring {
     fn extract(&self, place: Place, part: &Range<usize>, sectors: &[u8]) -> Result<Vec<u8>, StorageError> {
         let skipped = (HEADER + part.start) / PAYLOAD;
         let mut bytes = Vec::with_capacity(sectors.len());
-        for (number, sector) in (place.first_sector + skipped as u64..).zip(sectors.chunks(SECTOR)) {
+        for (number, sector) in (place.first_number + skipped as u64..).zip(sectors.chunks(SECTOR)) {
             let Found::Expected { payload, .. } = self.inspect(sector, place.seq, number) else {
                 return Err(self.damaged(place));
             };
@@ -365,7 +365,7 @@ impl State {
         self.blobs.push_back(place);
         self.next = Place {
             seq: place.seq + 1,
-            first_sector: place.first_sector + count,
+            first_number: place.first_number + count,
             position: place.position + count,
         };
     }

@@ -7,6 +7,8 @@
 //!
 //! The state of the log results from `parts`, then `rewrite`, then all blobs in order. Damage is never repaired or
 //! skipped: if a blob is missing or damaged, the error contains its number.
+//!
+//! This module is in `redb`, and not in `log`, because only this folder uses the tables of redb.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -75,9 +77,9 @@ impl LogFile {
             .open_table(FIRST_BLOB)
             .map_err(|error| database.error(error))?;
         let first = first.get(()).map_err(|error| database.error(error))?;
-        let place = |(seq, first_sector, position)| Place {
+        let place = |(seq, first_number, position)| Place {
             seq,
-            first_sector,
+            first_number,
             position,
         };
         let first = first.map(|row| place(row.value()));
@@ -150,7 +152,7 @@ impl LogFile {
             .open_table(FIRST_BLOB)
             .map_err(|error| self.database.error(error))?;
         first
-            .insert((), (seq, place.first_sector, place.position))
+            .insert((), (seq, place.first_number, place.position))
             .map_err(|error| self.database.error(error))?;
         Ok(())
     }

@@ -51,7 +51,7 @@ impl Ring {
         if sector.iter().all(|byte| *byte == 0) {
             return Ok(0);
         }
-        let Found::Expected { epoch, payload } = self.inspect(&sector, HEAD.seq, HEAD.first_sector) else {
+        let Found::Expected { epoch, payload } = self.inspect(&sector, HEAD.seq, HEAD.first_number) else {
             let reason =
                 format!("its first sector is damaged, or this file and {LOG_FILE} come from different directories");
             return Err(self.file.corrupt(reason));
