@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::holder::{report_waiting, text_owner, withdraw};
+use crate::cli::holder::{report_waiting, withdraw};
 use crate::cli::output::note;
 use crate::cli::signals::{Signals, Stop, has_terminal};
 use crate::cli::work::{self, Times, WorkArgs};
@@ -44,7 +44,7 @@ pub async fn run(args: ElectArgs, client: &Client) -> Result<Exit, Failure> {
         ..Times::default()
     };
     loop {
-        let owner = text_owner(client);
+        let owner = client.new_owner();
         let campaign = client.lock_all([args.name.as_str()]).each(|lock| {
             let lock = lock.ttl(args.ttl).wait(Duration::MAX).owner(owner.clone());
             let lock = lock.info(args.work.info()).lock_delay(args.work.lock_delay);

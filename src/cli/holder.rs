@@ -20,12 +20,6 @@ pub const WITHDRAW_MAX: Duration = Duration::from_secs(1);
 /// The minimum time between two messages about an unreachable cluster.
 pub const REPORT_EVERY: Duration = Duration::from_secs(10);
 
-/// A new owner that is valid UTF-8, so that it can be printed, stored in a variable and passed as `--owner`.
-#[must_use]
-pub fn text_owner(client: &Client) -> Owner {
-    Owner::new(client.new_owner().to_string().as_bytes()).unwrap_or_else(|_| client.new_owner())
-}
-
 /// The user, the host and the process that run `program`.
 #[must_use]
 pub fn describe_process(program: &str) -> String {

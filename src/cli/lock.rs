@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::holder::{WITHDRAW_MAX, describe, report_waiting, text_owner, withdraw};
+use crate::cli::holder::{WITHDRAW_MAX, describe, report_waiting, withdraw};
 use crate::cli::output::note;
 use crate::cli::signals::Signals;
 use crate::cli::work::{self, Times, WorkArgs};
@@ -112,7 +112,7 @@ pub async fn run(args: LockArgs, client: &Client) -> Result<Exit, Failure> {
         args.check_wait();
     }
     let mut signals = Signals::catch()?;
-    let owner = text_owner(client);
+    let owner = client.new_owner();
     let options = |lock: LockBuilder| {
         let lock = lock.ttl(args.ttl).wait(args.wait()).owner(owner.clone());
         let lock = lock.permits(args.sharing.permits().0).info(args.work.info());

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::holder::{describe, describe_process, free, text_owner, withdraw};
+use crate::cli::holder::{describe, describe_process, free, withdraw};
 use crate::cli::lock::SharingArgs;
 use crate::cli::output::{Output, Report, add_field, note, printable};
 use crate::cli::signals::Signals;
@@ -115,7 +115,7 @@ pub async fn try_lock(args: TryLockArgs, client: &Client, output: Output) -> Res
         let message = "--output token needs --owner; otherwise nobody could extend or unlock the lock";
         return Err(Failure::new(Exit::Usage, message));
     }
-    let owner = args.owner.unwrap_or_else(|| text_owner(client));
+    let owner = args.owner.unwrap_or_else(|| client.new_owner());
     let info = args.info.unwrap_or_else(|| describe_process("kapu try-lock"));
     let wanted = Acquire {
         permits: args.sharing.permits(),

@@ -12,7 +12,6 @@ use tokio::task::JoinSet;
 use crate::cli::bench::report::{CycleReport, Errors, Latencies, add_errors, rate};
 use crate::cli::bench::{Names, kind};
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::holder::text_owner;
 use crate::cli::output::{Output, progress, progress_end};
 use crate::client::{Client, ClientError};
 use crate::clock::{Clock, SystemClock, millis};
@@ -76,7 +75,7 @@ pub(super) async fn run(
             client: client.clone(),
             phase: phase.clone(),
             resource: names.resource(number),
-            owner: text_owner(client),
+            owner: client.new_owner(),
             ttl_ms: millis(ttl),
         };
         let tally = &tallies[usize::try_from(number).unwrap_or_default() % TALLIES];

@@ -9,7 +9,6 @@ use tokio::task::JoinSet;
 use crate::cli::bench::report::{Errors, HoldReport, Latencies, add_errors, rate};
 use crate::cli::bench::{Names, kind};
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::holder::text_owner;
 use crate::cli::output::{Output, progress, progress_end};
 use crate::client::{Client, ClientError};
 use crate::clock::{Clock, SystemClock, millis};
@@ -49,7 +48,7 @@ pub(super) async fn run(
     let (next, held) = (AtomicU64::new(0), AtomicU64::new(0));
     let work = Work {
         names: names.clone(),
-        owner: text_owner(client),
+        owner: client.new_owner(),
         ttl_ms: millis(ttl),
         wanted,
         next,
