@@ -661,6 +661,12 @@ def test_the_length_of_a_text_is_in_bytes(follower, name):
     success(lock(follower, name, "\u00e4" * 128))
 
 
+@pytest.mark.parametrize("token", ["1", -1, 1.5, 2**63, 2**127])
+def test_the_error_for_a_wrong_token_names_the_range(follower, name, token):
+    reply = follower.post("/v1/unlock", resource=name, owner="a", fencing_token=token)
+    assert reply.status_code == 400 and "from 0 to 2^63 - 1, without quotes" in reply.json()["detail"]
+
+
 def test_the_error_for_null_says_what_to_do(follower, name):
     for field in "permits", "wait_ms":
         assert "leave it out" in lock(follower, name, "a", **{field: None}).json()["detail"]

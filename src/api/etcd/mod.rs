@@ -83,7 +83,8 @@ pub fn not_served(path: &str) -> Option<Status> {
     path.starts_with("/etcdserverpb.").then(|| {
         Status::unimplemented(format!(
             "this is kapu, which has no key-value store and no users, and does not serve {path}; it serves etcd's \
-             services Lock, Lease and Election. In place of etcdctl, use `kapu lock`, `kapu elect`, `kapu status` and /readyz"
+             services Lock, Lease and Election. In place of etcdctl, use `kapu lock`, `kapu elect`, `kapu status` and /readyz. \
+             If your library needs keys for its locks, use kapu's REST API; see COMPATIBILITY.md"
         ))
     })
 }

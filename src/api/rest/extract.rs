@@ -110,10 +110,13 @@ pub fn whole_ms<'de, D: Deserializer<'de>, T: TryFrom<u64>>(field: D) -> Result<
 
 /// Reads a number in the range that the OpenAPI description states for a `u64`.
 pub fn int64<'de, D: Deserializer<'de>>(field: D) -> Result<u64, D::Error> {
-    match u64::deserialize(field)? {
-        number if i64::try_from(number).is_ok() => Ok(number),
-        number => Err(D::Error::custom(format!("found {number}; give a number below 2^63"))),
-    }
+    let value = Value::deserialize(field)?;
+    let number = value.as_i64().and_then(|number| u64::try_from(number).ok());
+    number.ok_or_else(|| {
+        D::Error::custom(format!(
+            "found {value}; give a whole number from 0 to 2^63 - 1, without quotes"
+        ))
+    })
 }
 
 /// The parameters in a query string.

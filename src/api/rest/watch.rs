@@ -85,7 +85,7 @@ impl From<lock::Event> for LockEvent {
 /// The first event has the name `started`: list the locks after it, if you need their present state. The data of each
 /// event without a name is a `LockEvent`. After `compacted`, some events are missing: list the locks again. After
 /// `failed`, the stream ends: continue with the last id. The data of these two is a `Problem`. An idle stream gets a
-/// comment every 15 s.
+/// comment every 15 s. Use a library for server-sent events: a generated method usually waits for the end.
 #[utoipa::path(get, path = "/v1/watch", params(Selection), responses((status = OK, content_type = "text/event-stream")))]
 pub async fn watch(
     Extension(entrance): Node,

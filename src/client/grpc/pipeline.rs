@@ -154,7 +154,7 @@ impl Pipeline {
         Self { channel, queue, calls }
     }
 
-    /// A permit in the send queue, if one is free.
+    /// Room in the send queue, if there is some.
     pub fn try_reserve(&self) -> Option<SendPermit> {
         self.queue.clone().try_reserve_owned().ok()
     }
