@@ -290,6 +290,12 @@ pub enum InvalidInput {
     /// The owner is too long.
     #[error("the owner has {0} bytes; the limit is {max}", max = limits::OWNER_BYTES_MAX)]
     LongOwner(usize),
+    /// The owner in a request for a lock is not UTF-8.
+    #[error(
+        "the owner is not a text in UTF-8; write random bytes as hexadecimal digits. In Node.js, give Buffer.from(owner): a string is read as \
+         base64, and different owners can become equal"
+    )]
+    BinaryOwner,
     /// The name of an identity is invalid.
     #[error("an identity has at most {max} bytes, and no slash or control character", max = limits::IDENTITY_BYTES_MAX)]
     BadIdentity,

@@ -195,7 +195,7 @@ impl LockBuilder {
     }
 
     /// The owner of the lock. Default: a random one. A readable name helps operators to see which program holds a lock.
-    /// It must not begin with `.session/`.
+    /// It must be a text in UTF-8, and must not begin with `.session/`.
     ///
     /// Two acquisitions with the same owner exclude each other: the owner does not make the lock reentrant. To lock
     /// again at once, await [`LockGuard::release`] first; after a mere drop of the guard, the lock is freed a moment

@@ -35,8 +35,8 @@ impl fmt::Display for Identity {
     }
 }
 
-/// The owner of a lock: 1 to [`limits::OWNER_BYTES_MAX`] opaque bytes. By default, clients use a new one for each
-/// acquisition.
+/// The owner of a lock: 1 to [`limits::OWNER_BYTES_MAX`] bytes. They must be UTF-8, except for Kahuna's clients.
+/// By default, clients use a new one for each acquisition.
 ///
 /// These bytes are not secret. So a node adds the identity of the client, and owners of two identities are never equal.
 /// The owner of a guard has no identity. To find out whether a holder is yours, compare the fencing tokens.

@@ -5,6 +5,7 @@ pub struct LockRequest {
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
     /// A text of 1 to 256 bytes, in UTF-8. The type is bytes because replies may name an owner that a client of Kahuna chose.
+    /// In Node.js, give Buffer.from(owner): a string is read as base64, so "worker1" and "worker2" would be equal.
     #[prost(bytes = "bytes", tag = "2")]
     pub owner: ::prost::bytes::Bytes,
     /// The lease in milliseconds, 1 to 86,400,000. For Lock, it begins when the node stamps the last request before the
@@ -610,6 +611,7 @@ pub mod invalid_input {
         SessionPartition = 12,
         SessionExtension = 13,
         LeaseLink = 14,
+        BinaryOwner = 15,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -633,6 +635,7 @@ pub mod invalid_input {
                 Self::SessionPartition => "KIND_SESSION_PARTITION",
                 Self::SessionExtension => "KIND_SESSION_EXTENSION",
                 Self::LeaseLink => "KIND_LEASE_LINK",
+                Self::BinaryOwner => "KIND_BINARY_OWNER",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -653,6 +656,7 @@ pub mod invalid_input {
                 "KIND_SESSION_PARTITION" => Some(Self::SessionPartition),
                 "KIND_SESSION_EXTENSION" => Some(Self::SessionExtension),
                 "KIND_LEASE_LINK" => Some(Self::LeaseLink),
+                "KIND_BINARY_OWNER" => Some(Self::BinaryOwner),
                 _ => None,
             }
         }

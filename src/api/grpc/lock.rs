@@ -7,7 +7,7 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use super::failure::{put, status_of};
 use super::pipeline::Pipeline;
-use super::timeout_of;
+use super::{check_owner, timeout_of};
 use crate::api::entrance::{Answered, Entrance, LEADER_KEY};
 use crate::wire::{decode_operation, outcome_to_reply, pb};
 use pb::lock_service_server::LockService;
@@ -23,7 +23,8 @@ impl LockApi {
         let answered = async {
             // A node without a cluster refuses at once, so that the client tries another one.
             entrance.check_joined()?;
-            entrance.request(decode_operation(request.into_inner())?, timeout).await
+            let request = check_owner(&entrance, decode_operation(request.into_inner())?)?;
+            entrance.request(request, timeout).await
         };
         let Answered { outcome, leader } = answered.await.map_err(|error| status_of(&error))?;
         let mut response = Response::new(outcome_to_reply(&outcome));

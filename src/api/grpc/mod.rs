@@ -10,9 +10,12 @@ use std::time::Duration;
 use axum::Router;
 use tonic::metadata::MetadataMap;
 
+use super::Entrance;
 use super::grpc_routes::route;
 use crate::limits;
+use crate::lock::{Command, Request};
 use crate::server::grpc_timeout;
+use crate::types::InvalidInput;
 use crate::wire::pb::cluster_service_server::ClusterServiceServer;
 use crate::wire::pb::lock_service_server::LockServiceServer;
 use crate::wire::timeout_for_node;
@@ -30,4 +33,17 @@ pub fn router() -> Router {
 /// The time that the node has for a call, so that the reply arrives before its deadline.
 pub fn timeout_of(metadata: &MetadataMap) -> Duration {
     grpc_timeout(metadata.as_ref()).map_or(Duration::MAX, timeout_for_node)
+}
+
+/// Refuses to take a lock for an owner that is not a text. Some libraries decode a text as base64 to get the bytes, and
+/// that can give two clients the same owner. Other nodes may send any bytes, because they forward for Kahuna's clients.
+fn check_owner(entrance: &Entrance, request: Request) -> Result<Request, InvalidInput> {
+    match &request {
+        Request::Command(Command::Lock(wanted))
+            if !entrance.is_peer() && str::from_utf8(wanted.owner.as_bytes()).is_err() =>
+        {
+            Err(InvalidInput::BinaryOwner)
+        }
+        _ => Ok(request),
+    }
 }

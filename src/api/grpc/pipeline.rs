@@ -18,6 +18,7 @@ use tokio::task::coop;
 use tokio_stream::Stream;
 use tonic::{Status, Streaming};
 
+use super::check_owner;
 use crate::api::backend::DROPPED;
 use crate::api::entrance::{Answered, Entrance};
 use crate::api::forced::Notices;
@@ -217,7 +218,9 @@ impl Pipeline {
             unread: Some(self.entrance.connection.new_reply_counter()),
             queue: self.reply_queue.clone(),
         };
-        let checked = accepted.and(counted).and_then(|()| Ok(checked?));
+        let checked = accepted
+            .and(counted)
+            .and_then(|()| Ok(check_owner(&self.entrance, checked?)?));
         match checked.and_then(|request| self.entrance.check_term(&request, term).map(|()| request)) {
             Ok(request) if is_late => answer.send(&Err(self.redirect_to_self(&request, term).into()), None),
             Ok(request) if forward => self.forward(request, timeout, trace, answer),

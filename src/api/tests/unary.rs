@@ -27,6 +27,30 @@ async fn a_unary_call_is_checked_submitted_and_answered() {
     ));
 }
 
+/// Symptom: Node.js read the owners `worker1` and `worker2` as base64, and both got the lock with the same token.
+#[tokio::test]
+async fn an_owner_that_is_not_a_text_gets_no_lock() {
+    let served = start().await;
+    let mut client = served.client().await;
+    let request = pb::LockRequest {
+        resource: "a".to_owned(),
+        owner: vec![0xc2, 0x8a, 0xe4, 0x7a, 0xbd].into(),
+        ttl_ms: 1000,
+        ..pb::LockRequest::default()
+    };
+    let status = client.try_lock(request.clone()).await.unwrap_err();
+    assert_eq!(status.code(), Code::InvalidArgument);
+    assert!(status.message().contains("Buffer.from"), "{status}");
+    let mut line = open(&mut client).await;
+    let request = pb::PipelineRequest {
+        id: 1,
+        operation: Some(pb::pipeline_request::Operation::Lock(request)),
+        ..Default::default()
+    };
+    line.requests.send(request).unwrap();
+    assert_eq!(line.reply().await, (1, Err(InvalidInput::BinaryOwner.into())));
+}
+
 #[tokio::test]
 async fn a_call_to_a_follower_returns_the_leader() {
     let mut served = start().await;

@@ -219,7 +219,7 @@ pub fn outcome() -> impl Strategy<Value = Outcome> {
 
 pub fn error() -> impl Strategy<Value = RequestError> {
     let input =
-        (0..16, any::<usize>(), any::<u64>(), any::<u32>()).prop_map(|(kind, length, ttl_ms, number)| match kind {
+        (0..17, any::<usize>(), any::<u64>(), any::<u32>()).prop_map(|(kind, length, ttl_ms, number)| match kind {
             0 => InvalidInput::EmptyResource,
             1 => InvalidInput::LongResource(length),
             2 => InvalidInput::EmptyOwner,
@@ -235,6 +235,7 @@ pub fn error() -> impl Strategy<Value = RequestError> {
             12 => InvalidInput::SessionExtension,
             13 => InvalidInput::Other,
             14 => InvalidInput::LeaseLink,
+            15 => InvalidInput::BinaryOwner,
             _ => InvalidInput::NoOperation,
         });
     let leader = (1..=u64::MAX, any::<u64>(), ".{0,30}").prop_map(|(node, term, address)| LeaderHint {
