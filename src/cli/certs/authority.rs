@@ -172,7 +172,7 @@ impl Authority {
                 self.folder.join(RECORDS).display()
             )));
         }
-        self.check_list_beside_key()?;
+        self.check_lists_beside_key()?;
         for record in records.iter_mut().filter(|record| record.name == name) {
             record.revoked_at.get_or_insert(SystemClock.wall().as_secs());
         }
@@ -211,18 +211,25 @@ impl Authority {
         Ok(folders.iter().map(write).fold(Ok(()), Result::and)?)
     }
 
-    /// This list may be the only record of a revocation, so a damaged one must not be replaced.
-    fn check_list_beside_key(&self) -> Result<(), FileError> {
+    /// This file may be the only record of a revocation, also of another CA. So a damaged one must not be replaced.
+    fn check_lists_beside_key(&self) -> Result<(), FileError> {
         let path = self.folder.join(Tls::REVOKED);
-        if path.exists() && !lists_in(&read_file(&path)?).any(|list| self.has_signed(&list)) {
-            let reason = format!(
-                "it is damaged, or has no list of this CA; nothing was revoked. Replace it with the {} of a node, \
-                 or delete it if {RECORDS} is the newest copy. Then run this command again",
-                Tls::REVOKED
-            );
-            return Err(FileError::new(&path, reason));
+        if !path.exists() {
+            return Ok(());
         }
-        Ok(())
+        let text = read_file(&path)?;
+        let lists = Vec::from_iter(lists_in(&text).filter(|list| parse_x509_crl(list).is_ok()));
+        let is_complete = lists.len() == text.trim_end().split_inclusive(END_OF_LIST).count();
+        if is_complete && lists.iter().any(|list| self.has_signed(list)) {
+            return Ok(());
+        }
+        let reason = format!(
+            "it is damaged, or has no list of this CA; nothing was revoked. Replace it with the {} of a node, and run this \
+             command again. You may delete it only if {RECORDS} is the newest copy, and {} has only one CA",
+            Tls::REVOKED,
+            Tls::CA
+        );
+        Err(FileError::new(&path, reason))
     }
 
     /// The lists in `folders` that this CA has signed. The holder of a certificate could put a forged list into its

@@ -139,7 +139,10 @@ fn a_damaged_list_of_the_ca_is_not_replaced() {
     let path = folder.path().join(Tls::REVOKED);
     let list = read_file(&path).unwrap();
     let huge = " ".repeat(crate::limits::SECURITY_FILE_BYTES_MAX + 1);
-    for damaged in ["", &list[..list.len() - 40], &list.replace('A', "B"), &huge] {
+    let cut = &list[..list.len() - 40];
+    // During a change of the CA, the file has two lists.
+    let second_is_cut = list.clone() + cut;
+    for damaged in ["", cut, &second_is_cut, &list.replace('A', "B"), &huge] {
         replace(&path, damaged).unwrap();
         assert!(authority.revoke("thief").unwrap_err().message.contains(Tls::REVOKED));
         assert!(std::fs::read_to_string(&path).unwrap() == damaged);
