@@ -143,6 +143,14 @@ impl LockedFile {
     }
 }
 
+impl Drop for LockedFile {
+    /// Closing is not enough: while another thread starts a child process, the child has a copy of the descriptor.
+    fn drop(&mut self) {
+        // If this fails, the lock ends with the last descriptor.
+        let _ = self.file.unlock();
+    }
+}
+
 /// After a failed sync, the system may keep data in memory that is not on the disk, and would show it to the next
 /// start.
 fn forget_cached(file: &File) {
@@ -252,6 +260,17 @@ mod tests {
         disk.open("g").unwrap();
         drop(file);
         disk.open("f").unwrap();
+    }
+
+    /// Symptom: a test could not open its data directory a second time, while other tests started processes.
+    #[test]
+    fn a_copy_of_the_descriptor_does_not_keep_the_lock() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = open_file(&directory.path().join("f")).unwrap();
+        file.try_lock().unwrap();
+        let _in_child = file.try_clone().unwrap();
+        drop(LockedFile::new(file).unwrap());
+        FileDisk::new(directory.path()).open("f").unwrap();
     }
 
     #[test]
