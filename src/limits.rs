@@ -392,6 +392,9 @@ pub const STRANGER_CALLS_MAX: usize = 8;
 pub const STRANGER_READ_BYTES_MAX: usize = 256;
 /// The number of unauthenticated connections, oldest first, that a full port considers for eviction.
 pub const EVICTION_CANDIDATES_MAX: usize = PEER_CONNECTIONS_MAX;
+/// After a node has ended a connection of HTTP/2, it discards further bytes for up to this time, until the other side
+/// closes too. It must exceed a round trip.
+pub const CLOSING_READ_TIME_MAX: Duration = Duration::from_secs(1);
 /// How long a connection may stay open after its certificate has expired.
 pub const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The same for the connections of a node to its peers. A peer with an expired certificate leads for this time,

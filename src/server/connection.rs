@@ -44,6 +44,8 @@ pub struct Connection {
     /// Whether a read waits for bytes. It also notices the end of the connection.
     is_read_pending: bool,
     close_check: Option<BoxFuture<'static, ()>>,
+    /// The end of the wait for the other side, after this side has ended the connection.
+    drain_end: Option<BoxFuture<'static, ()>>,
     calls: CallReader,
     _slot: OwnedSemaphorePermit,
 }
@@ -51,7 +53,7 @@ pub struct Connection {
 enum Phase {
     Opening(BoxFuture<'static, io::Result<Stream>>),
     Open(Stream),
-    Failed,
+    Closed,
 }
 
 impl Connection {
@@ -72,6 +74,7 @@ impl Connection {
             is_http1: None,
             is_read_pending: false,
             close_check: None,
+            drain_end: None,
             calls,
             _slot: slot,
         }
@@ -86,17 +89,17 @@ impl Connection {
         // `h2` may stop reading while it cannot write. The connection must not block the line then.
         let _ = self.calls.poll_turn(context);
         if self.state.poll_must_close(context).is_ready() {
-            self.phase = Phase::Failed;
+            self.phase = Phase::Closed;
         }
         if let Some(deadline) = &mut self.deadline {
             if self.missing == 0 && self.state.is_known() {
                 (self.deadline, self.stranger_bytes) = (None, 0);
             } else if deadline.as_mut().poll(context).is_ready() {
-                (self.deadline, self.phase) = (None, Phase::Failed);
+                (self.deadline, self.phase) = (None, Phase::Closed);
             }
         }
         if let Phase::Opening(opening) = &mut self.phase {
-            self.phase = ready!(opening.as_mut().poll(context)).map_or(Phase::Failed, Phase::Open);
+            self.phase = ready!(opening.as_mut().poll(context)).map_or(Phase::Closed, Phase::Open);
         }
         Poll::Ready(match &mut self.phase {
             Phase::Open(stream) => Ok(Pin::new(stream)),
@@ -132,7 +135,7 @@ impl Connection {
         self.deadline
             .get_or_insert_with(|| SystemClock.sleep(Duration::from_millis(limits::CONNECTION_START_MS)));
         if self.stranger_bytes > limits::STRANGER_BYTES_MAX || self.state.refusals() > limits::STRANGER_CALLS_MAX {
-            self.phase = Phase::Failed;
+            self.phase = Phase::Closed;
         }
         if let Some(pause) = &mut self.pause {
             ready!(pause.as_mut().poll(context));
@@ -179,6 +182,29 @@ impl Connection {
                 return Poll::Ready(());
             }
         }
+    }
+
+    /// Discards bytes until the other side closes. A closed socket would answer them with a reset, and the other side
+    /// would then lose the replies that it has not read yet.
+    fn poll_drain(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let start = || SystemClock.sleep(limits::CLOSING_READ_TIME_MAX);
+        let mut bytes = [0; 4096];
+        while let Phase::Open(stream) = &mut self.phase {
+            let mut buffer = ReadBuf::new(&mut bytes);
+            let is_late = self
+                .drain_end
+                .get_or_insert_with(start)
+                .as_mut()
+                .poll(context)
+                .is_ready();
+            if is_late
+                || ready!(Pin::new(stream).poll_read(context, &mut buffer)).is_err()
+                || buffer.filled().is_empty()
+            {
+                self.phase = Phase::Closed;
+            }
+        }
+        Poll::Ready(())
     }
 }
 
@@ -241,6 +267,13 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_stream(context))?.poll_shutdown(context)
+        if self.drain_end.is_none() {
+            ready!(ready!(self.poll_stream(context))?.poll_shutdown(context))?;
+        }
+        // A client of HTTP/1.1 sends nothing while it waits for its reply.
+        if self.is_http1 == Some(false) && self.state.is_known() {
+            ready!(self.poll_drain(context));
+        }
+        Poll::Ready(Ok(()))
     }
 }

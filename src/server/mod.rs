@@ -46,6 +46,7 @@ pub use state::ConnectionState;
 
 /// How long open connections may take to close when the listener stops.
 const STOP_GRACE: Duration = Duration::from_secs(2);
+const _: () = assert!(limits::CLOSING_READ_TIME_MAX.as_millis() < STOP_GRACE.as_millis());
 
 /// Binds a listener, so that a port in use is reported before connections are served.
 pub async fn bind(address: &str) -> Result<TcpListener, NetworkError> {

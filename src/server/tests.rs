@@ -60,6 +60,26 @@ async fn a_connection_to_the_port_for_peers_must_make_a_call() {
     }
 }
 
+/// Symptom: a node stopped while a client still sent requests. The reset destroyed the last replies.
+#[tokio::test]
+async fn the_end_of_a_connection_waits_for_the_client_but_not_forever() {
+    for client_closes in [true, false] {
+        let listener = bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut connections = accepted_by(listener, Bounds::for_clients(2, &Security::default()));
+        client.write_all(PREFACE).await.unwrap();
+        let mut connection = connections.recv().await.unwrap();
+        connection.read_exact(&mut [0; 24]).await.unwrap();
+        assert!(connection.shutdown().now_or_never().is_none());
+        assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
+        client.write_all(b"a late request").await.unwrap();
+        if client_closes {
+            client.shutdown().await.unwrap();
+        }
+        connection.shutdown().await.unwrap();
+    }
+}
+
 #[tokio::test]
 async fn a_full_port_closes_new_connections_and_keeps_the_others() {
     let listener = bind("127.0.0.1:0").await.unwrap();
