@@ -69,7 +69,6 @@ struct Inner {
     watching: Semaphore,
     /// Also separate, so that a flood of other requests does not end leases.
     renewing: Semaphore,
-    leaving: Semaphore,
     unreachable: Mutex<UnreachableNodes>,
     cannot_forward: RareWarning,
 }
@@ -87,7 +86,6 @@ impl Forwarder {
             waiting: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
             watching: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
             renewing: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
-            leaving: Semaphore::new(limits::LEAVES_IN_PROGRESS_MAX),
             unreachable: Mutex::default(),
             cannot_forward: RareWarning::default(),
         }))
@@ -185,19 +183,13 @@ impl Forwarder {
         let request = Request::Command(leave);
         // The slot limits the number of these tasks.
         let Ok(_slot) = self.admit(&request) else { return };
-        while let Err(error) = self.try_to_leave(&request, deadline).await
+        while let Err(error) = self.at_leader(&request, deadline, None).await
             && error.is_retryable()
             && self.left(deadline) > 2 * PAUSE_MAX
             && !self.node().is_stopping()
         {
             self.0.clock.sleep(PAUSE_MAX).await;
         }
-    }
-
-    /// Does not wait for a missing leader. Otherwise one partition could use all permits of `leaving`.
-    async fn try_to_leave(&self, leave: &Request, deadline: Duration) -> Result<Outcome, RequestError> {
-        let _permit = self.0.leaving.acquire().await;
-        self.at_leader(leave, deadline, Some(&Semaphore::new(0))).await
     }
 
     /// Makes attempts until one may have taken effect, or until `deadline`.

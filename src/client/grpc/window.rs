@@ -10,12 +10,13 @@
 //! | any other | yes | yes |
 //!
 //! An urgent request that is held back waits like any other. `KeepAlive` names no owner, so it always passes.
+//! A `Leave` is urgent only while fewer than [`FORWARD_URGENT_LEAVES_MAX`] urgent ones have no reply.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::pipeline::Queued;
-use crate::limits::FORWARD_WINDOW_REQUESTS;
+use crate::limits::{FORWARD_URGENT_LEAVES_MAX, FORWARD_WINDOW_REQUESTS};
 use crate::lock::{Acquire, Command, Request};
 use crate::types::{Owner, Resource};
 use crate::wire::timeout_for_node;
@@ -24,6 +25,8 @@ use crate::wire::timeout_for_node;
 pub struct ForwardWindow {
     /// The ids of the requests that count. They stay if their calls give up, because the leader still has them.
     unanswered: BTreeSet<u64>,
+    /// The same for each `Leave` that was sent as urgent.
+    urgent_leaves: BTreeSet<u64>,
     /// By id, which is the order of the calls. Each has the time until which it may be sent.
     held_back: BTreeMap<u64, (Queued, Duration)>,
     /// The commands in `held_back` that are not urgent, with their ids.
@@ -33,14 +36,15 @@ pub struct ForwardWindow {
 impl ForwardWindow {
     /// Returns the request if it may be sent now. Otherwise holds it back.
     pub fn offer(&mut self, next: Queued, now: Duration) -> Option<Queued> {
-        let may_go = match is_urgent(&next.request) {
+        let is_urgent = self.is_urgent(&next.request);
+        let may_go = match is_urgent {
             true => !self.has_command_of_same_owner(&next.request),
             false => self.held_back.is_empty() && self.has_room(),
         };
         if may_go {
             return Some(self.record_sent(next));
         }
-        if let Some(key) = lock_and_owner(&next.request).filter(|_| !is_urgent(&next.request)) {
+        if let Some(key) = lock_and_owner(&next.request).filter(|_| !is_urgent) {
             self.by_owner.insert((key, next.id));
         }
         // It is not sent in the last quarter of its time. It would probably time out with an unknown result.
@@ -62,6 +66,7 @@ impl ForwardWindow {
 
     /// Records a reply. Returns whether a request can now be released.
     pub fn answered(&mut self, id: u64) -> bool {
+        self.urgent_leaves.remove(&id);
         self.unanswered.remove(&id) && !self.held_back.is_empty()
     }
 
@@ -90,16 +95,23 @@ impl ForwardWindow {
     /// Waiters do not count. They could block the unlock for which they wait.
     fn record_sent(&mut self, next: Queued) -> Queued {
         let is_waiter = matches!(&next.request, Request::Command(Command::Lock(wanted)) if wanted.waits);
-        if !is_waiter && !is_urgent(&next.request) {
+        let is_urgent = self.is_urgent(&next.request);
+        if !is_waiter && !is_urgent {
             self.unanswered.insert(next.id);
+        } else if matches!(next.request, Request::Command(Command::Leave { .. })) {
+            self.urgent_leaves.insert(next.id);
         }
         next
     }
-}
 
-/// A late watch misses events. After a late `Leave`, a client that has gone may get the lock.
-fn is_urgent(request: &Request) -> bool {
-    request.is_needed_for_renewal() || matches!(request, Request::Watch(_) | Request::Command(Command::Leave { .. }))
+    /// A late watch misses events. After a late `Leave`, a client that has gone may get the lock.
+    fn is_urgent(&self, request: &Request) -> bool {
+        match request {
+            Request::Command(Command::Leave { .. }) => self.urgent_leaves.len() < FORWARD_URGENT_LEAVES_MAX,
+            Request::Watch(_) => true,
+            _ => request.is_needed_for_renewal(),
+        }
+    }
 }
 
 fn lock_and_owner(request: &Request) -> Option<(Resource, Owner)> {
@@ -215,6 +227,20 @@ mod tests {
         }
         assert!(window.answered(0));
         assert_eq!(released(&mut window, START), [NEXT]);
+    }
+
+    /// Symptom: 64,000 waiters disconnected. Renewals waited behind their `Leave` requests, and a lease ended.
+    #[test]
+    fn only_some_leaves_pass_at_a_time() {
+        let (mut window, leave) = (full(), || Request::Command(wanted("gone").leave()));
+        let last = NEXT + FORWARD_URGENT_LEAVES_MAX as u64;
+        assert!((NEXT..last).all(|id| goes(&mut window, id, leave())));
+        assert!(!goes(&mut window, last, leave()));
+        assert!(goes(&mut window, last + 1, extend("a", false)));
+        window.answered(NEXT);
+        assert!(goes(&mut window, last + 2, Request::Command(wanted("b").leave())));
+        window.answered(0);
+        assert_eq!(released(&mut window, START), [last]);
     }
 
     /// Symptom: a client was told that its lease was extended, and then its earlier final extend shortened it.

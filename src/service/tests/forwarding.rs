@@ -1,6 +1,5 @@
 //! A forwarder whose requests are delayed on their way to the leader, or do not reach it.
 
-use futures_util::future::join_all;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::*;
@@ -8,7 +7,6 @@ use crate::admin::{AdminCaller, AdminRequest};
 use crate::client::{CallOptions, Caller};
 use crate::env::TokioSpawn;
 use crate::error::{CallError, LeaderHint, Overloaded};
-use crate::limits::LEAVES_IN_PROGRESS_MAX;
 use crate::status::NodeStatus;
 use crate::types::Term;
 
@@ -218,34 +216,6 @@ async fn cancel_and_see_two_leaves(pair: &mut Pair) -> bool {
         () = pair.nodes[0].node().wait_for_other_leader(PartitionId(0), NodeId(2)) => false,
         is_repeated = cancel => is_repeated,
     }
-}
-
-/// Symptom: 64,000 waiters disconnected. Renewals waited behind their `Leave` requests, and a lease ended.
-#[tokio::test]
-async fn only_some_leaves_are_in_progress_at_a_time() {
-    let mut leaves = None;
-    while leaves.is_none() {
-        let mut pair = Pair::start(None).await;
-        leaves = in_time(cancel_and_count_leaves(&mut pair, 2 * LEAVES_IN_PROGRESS_MAX)).await;
-        pair.stop().await;
-    }
-    assert_eq!(leaves, Some(LEAVES_IN_PROGRESS_MAX));
-}
-
-/// `None` if the second node has lost its leadership meanwhile.
-async fn cancel_and_count_leaves(pair: &mut Pair, waiters: usize) -> Option<usize> {
-    elect(&pair.nodes, NodeId(2)).await;
-    let waiting = join_all((0..waiters).map(|_| pair.forwarder.request(lock("a"), TEST_TIME_MAX)));
-    tokio::select! {
-        biased;
-        _ = waiting => return None,
-        () = async { while pair.sent.len() < waiters { tokio::task::yield_now().await } } => {}
-    }
-    // Each of the new tasks gets its turn.
-    for _ in 0..waiters {
-        tokio::task::yield_now().await;
-    }
-    (pair.nodes[0].node().leader(PartitionId(0)) == Some(NodeId(2))).then(|| pair.sent.len() - waiters)
 }
 
 /// Symptom: a lease of etcd took a lock again after its `Unlock`, and kept it as long as its program ran.
