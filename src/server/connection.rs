@@ -187,23 +187,20 @@ impl Connection {
     /// Discards bytes until the other side closes. A closed socket would answer them with a reset, and the other side
     /// would then lose the replies that it has not read yet.
     fn poll_drain(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        // A burst that waits for its turn would block those of other connections.
+        self.calls.end_turn();
         let start = || SystemClock.sleep(limits::CLOSING_READ_TIME_MAX);
-        let mut bytes = [0; 4096];
-        while let Phase::Open(stream) = &mut self.phase {
+        let (end, mut bytes) = (self.drain_end.get_or_insert_with(start), [0; 4096]);
+        while let Phase::Open(stream) = &mut self.phase
+            && end.as_mut().poll(context).is_pending()
+        {
             let mut buffer = ReadBuf::new(&mut bytes);
-            let is_late = self
-                .drain_end
-                .get_or_insert_with(start)
-                .as_mut()
-                .poll(context)
-                .is_ready();
-            if is_late
-                || ready!(Pin::new(stream).poll_read(context, &mut buffer)).is_err()
-                || buffer.filled().is_empty()
-            {
-                self.phase = Phase::Closed;
+            let read = ready!(Pin::new(stream).poll_read(context, &mut buffer));
+            if read.is_err() || buffer.filled().is_empty() {
+                break;
             }
         }
+        self.phase = Phase::Closed;
         Poll::Ready(())
     }
 }
