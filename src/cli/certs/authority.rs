@@ -219,7 +219,9 @@ impl Authority {
         }
         let text = read_file(&path)?;
         let lists = Vec::from_iter(lists_in(&text).filter(|list| parse_x509_crl(list).is_ok()));
-        let is_complete = lists.len() == text.trim_end().split_inclusive(END_OF_LIST).count();
+        // A comment may follow the last list.
+        let sections = text.split_inclusive(END_OF_LIST).filter(|part| part.contains("-----"));
+        let is_complete = lists.len() == sections.count();
         if is_complete && lists.iter().any(|list| self.has_signed(list)) {
             return Ok(());
         }

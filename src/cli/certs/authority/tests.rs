@@ -147,6 +147,8 @@ fn a_damaged_list_of_the_ca_is_not_replaced() {
         assert!(authority.revoke("thief").unwrap_err().message.contains(Tls::REVOKED));
         assert!(std::fs::read_to_string(&path).unwrap() == damaged);
     }
+    replace(&path, &(list + "# a comment\n")).unwrap();
+    authority.revoke("thief").unwrap();
 }
 
 #[test]
