@@ -80,6 +80,29 @@ async fn the_end_of_a_connection_waits_for_the_client_but_not_forever() {
     }
 }
 
+/// Symptom: a connection waited for its client to close, and the bursts of all other clients waited behind its own.
+#[tokio::test]
+async fn a_connection_that_ends_gives_up_its_turn() {
+    let listener = bind("127.0.0.1:0").await.unwrap();
+    let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let mut connections = accepted_by(listener, Bounds::for_clients(2, &Security::default()));
+    let mut connection = connections.recv().await.unwrap();
+    let (state, count) = (connection.state(), limits::QUEUED_CALLS_MAX);
+    let queue = state.queued_calls().unwrap();
+    let earlier = Vec::from_iter((0..2 * count).map(|_| queue.add_call()));
+    client
+        .write_all(&[PREFACE, &burst_of(count, 1)].concat())
+        .await
+        .unwrap();
+    while state.port_usage().delayed_bursts == 0 {
+        connection.read(&mut [0; 4096]).now_or_never();
+        tokio::task::yield_now().await;
+    }
+    assert!(connection.shutdown().now_or_never().is_none());
+    drop(earlier);
+    assert!(queue.wait_for_turn(count).is_none(), "no burst is in the line");
+}
+
 #[tokio::test]
 async fn a_full_port_closes_new_connections_and_keeps_the_others() {
     let listener = bind("127.0.0.1:0").await.unwrap();
