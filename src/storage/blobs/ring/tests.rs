@@ -186,7 +186,7 @@ fn a_blob_that_was_never_written_is_an_error_if_a_later_one_exists() {
 /// Symptom: the disk had lost one write, that of the first sector. After a restart, 115 acknowledged blobs were gone.
 /// Cause: nothing was read behind the filled sectors of which the first sector knew.
 #[test]
-fn an_outdated_first_number_is_an_error() {
+fn an_outdated_first_sector_is_an_error() {
     let disk = MemoryDisk::default();
     let ring = open(&disk, Place::FIRST, 1);
     let mut head = vec![0; SECTOR];
