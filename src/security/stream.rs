@@ -146,7 +146,7 @@ impl Secured {
     fn verify(&mut self) -> Result<(), rustls::Error> {
         let revision = self.tls.revision();
         let interval = match self.stream {
-            // These are few. A node can have thousands of connections from clients.
+            // A node opens few connections, but it can accept thousands.
             TlsStream::Client(_) => limits::PEER_CERTIFICATE_CHECK_INTERVAL,
             TlsStream::Server(_) => limits::CERTIFICATE_CHECK_INTERVAL,
         };
