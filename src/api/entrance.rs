@@ -205,6 +205,11 @@ impl Entrance {
         self.principal.authorize_using(name)
     }
 
+    /// Checks the permission `see` ahead of the requests of a watch.
+    pub fn authorize_seeing(&self, prefix: &str) -> Result<(), Denied> {
+        self.principal.authorize_seeing(prefix)
+    }
+
     /// Subscribes to the forced releases that the sender may see.
     pub fn notices(&self) -> Notices {
         self.port.pipelines.add(Arc::clone(&self.principal))

@@ -43,10 +43,10 @@ def unlock(node, name, owner, **fields):
 
 
 @contextlib.contextmanager
-def watch(node, headers=None, **query):
+def watch(node, headers=None, hidden="progress", **query):
     with node.send("GET", "/v1/watch", params=query, headers=headers, stream=True) as reply:
         assert reply.headers["content-type"] == "text/event-stream"
-        yield parse_events(reply.iter_lines(chunk_size=None))
+        yield (event for event in parse_events(reply.iter_lines(chunk_size=None)) if event["event"] != hidden)
 
 
 def parse_events(lines):
@@ -455,6 +455,18 @@ def test_a_watch_reports_its_prefix_and_continues_at_other_nodes(cluster, follow
         with watch(node, prefix=name, **position) as events:
             changes = ((event["kind"], event["owner"]) for event in events if event["event"] != "started")
             assert [next(changes), next(changes)] == [("released", "a"), ("granted", "b")]
+
+
+def test_a_quiet_watch_gets_an_id_after_the_events_of_other_locks(follower, name, partition):
+    """Symptom: in a busy cluster, a quiet watch got `compacted` after each broken connection."""
+    others = (f"other/{name}/{number}" for number in itertools.count())
+    with watch(follower, resource=name, hidden="started") as events:
+        lock(follower, next(other for other in others if partition_of(other, PARTITIONS) == partition), "a")
+        progress = next(events)
+    assert progress["event"] == "progress"
+    lock(follower, name, "b")
+    with watch(follower, resource=name, after=progress["id"]) as events:
+        assert (next(events)["event"], next(events)["owner"]) == ("started", "b")
 
 
 def test_a_watch_of_one_lock_skips_longer_names_and_continues_without_its_leader(cluster, follower, name, partition):

@@ -2,6 +2,7 @@
 
 import contextlib
 import queue
+import re
 import resource
 import shutil
 import socket
@@ -222,6 +223,9 @@ def test_a_lost_permission_ends_waits_and_watches_but_no_other_holds(secure, nam
         poll(lambda: user.post(node, "/v1/unlock", resource=name, owner="y").status_code == 403)
         node.post("/v1/lock", resource=f"{name}/secret", owner="x", ttl_ms=1)
         assert "forbidden" in watch.text and "secret" not in watch.text
+        # An `EventSource` continues with the last id, and stops only after an error status.
+        position = {"prefix": name, "after": re.findall("^id: (.*)", watch.text, re.MULTILINE)[-1]}
+        assert node.send("GET", "/v1/watch", params=position, **user.options).status_code == 403
         assert waiting.exception().code() == grpc.StatusCode.PERMISSION_DENIED
     poll(lambda: not node.waiters(name))
     assert user.post(node, "/v1/keep-alive", holds=holds, ttl_ms=LONG_MS).ok

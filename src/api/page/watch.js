@@ -63,6 +63,7 @@ function openWatch(prefix) {
       advance(lastEventId);
     });
   }
+  source.addEventListener("progress", ({ lastEventId }) => (watch.position = { prefix, after: lastEventId }));
   source.onerror = () => pauseWatch(RETRY_PAUSE_MS, false);
   source.onmessage = ({ data, lastEventId }) => {
     if (Date.now() - second.start > 1000) second = { start: Date.now(), size: 0 };

@@ -1,4 +1,7 @@
 //! The events of locks as server-sent events.
+//!
+//! The node runs a [`Watch`] of the client library for each stream. Its requests enter through `Entrance::proxy`, so
+//! each one is checked and forwarded.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -14,6 +17,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::Node;
 use super::extract::Params;
 use super::problem::{Kind, Problem};
+use crate::api::entrance::Entrance;
 use crate::client::proxy::STOPPING;
 use crate::client::{ClientError, Watch, WatchTarget};
 use crate::limits::{WATCH_WEIGHT_MIN, WATCHED_PARTITIONS_MAX};
@@ -22,6 +26,9 @@ use crate::types::{Resource, check_prefix};
 
 /// After this time without an event, the stream gets a comment.
 const COMMENT_INTERVAL: Duration = Duration::from_secs(15);
+/// After this time without an event, the stream gets a newer id, if there is one. Nodes keep only the latest events of
+/// all locks, so an old id would get `compacted` in a busy cluster. A [`Watch`] learns a new position every 6 s.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(7);
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -84,8 +91,9 @@ impl From<lock::Event> for LockEvent {
 ///
 /// The first event has the name `started`: list the locks after it, if you need their present state. The data of each
 /// event without a name is a `LockEvent`. After `compacted`, some events are missing: list the locks again. After
-/// `failed`, the stream ends: continue with the last id. The data of these two is a `Problem`. An idle stream gets a
-/// comment every 15 s. Use a library for server-sent events: a generated method usually waits for the end.
+/// `failed`, the stream ends: continue with the last id. The data of these two is a `Problem`. `progress` only has a
+/// newer id. An idle stream gets a comment every 15 s. Use a library for server-sent events: a generated method usually
+/// waits for the end.
 #[utoipa::path(get, path = "/v1/watch", params(Selection), responses((status = OK, content_type = "text/event-stream")))]
 pub async fn watch(
     Extension(entrance): Node,
@@ -95,6 +103,8 @@ pub async fn watch(
     let proxy = entrance.proxy();
     let (client, target) = (proxy.client(), selection.target()?);
     let prefix = target.prefix().to_owned();
+    // A watch that continues sends its first request only after the status 200.
+    entrance.authorize_seeing(&prefix)?;
     let last = headers
         .get("last-event-id")
         .map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
@@ -107,9 +117,9 @@ pub async fn watch(
             client.watch_after(target, &position).await?
         }
     };
-    let started = sse_with_id(&watch, serde_json::Map::new()).event("started");
+    let started = only_id(&watch).event("started");
     let further = stream::unfold(Some(watch), move |watch| {
-        next_sse(watch, prefix.clone(), entrance.stopped())
+        next_sse(watch, prefix.clone(), entrance.clone())
     });
     let events = stream::iter([started]).chain(further).map(move |event| {
         // The watch counts until this closure is dropped.
@@ -138,16 +148,19 @@ fn too_many(weight: u32) -> Problem {
 }
 
 /// The next server-sent event, and the watch if it continues.
-async fn next_sse(
-    watch: Option<Watch>,
-    prefix: String,
-    stopped: impl Future<Output = ()>,
-) -> Option<(Event, Option<Watch>)> {
+async fn next_sse(watch: Option<Watch>, prefix: String, entrance: Entrance) -> Option<(Event, Option<Watch>)> {
     let mut watch = watch?;
-    let result = tokio::select! {
-        biased;
-        () = stopped => Err(ClientError::NotNow(STOPPING.to_owned())),
-        result = next_visible(&mut watch, &prefix) => result,
+    let sent = watch.position();
+    let result = loop {
+        tokio::select! {
+            biased;
+            () = entrance.stopped() => break Err(ClientError::NotNow(STOPPING.to_owned())),
+            result = next_visible(&mut watch, &prefix) => break result,
+            () = entrance.clock().sleep(PROGRESS_INTERVAL) => {}
+        }
+        if watch.position() != sent {
+            return Some((only_id(&watch).event("progress"), Some(watch)));
+        }
     };
     Some(match result {
         Ok(seen) => (sse_with_id(&watch, LockEvent::from(seen)), Some(watch)),
@@ -166,6 +179,11 @@ async fn next_visible(watch: &mut Watch, prefix: &str) -> Result<lock::Event, Cl
             return Ok(seen);
         }
     }
+}
+
+/// An `EventSource` reports only events that have data.
+fn only_id(watch: &Watch) -> Event {
+    sse_with_id(watch, serde_json::Map::new())
 }
 
 fn sse_with_id(watch: &Watch, data: impl Serialize) -> Event {
