@@ -1,9 +1,13 @@
 //! Opening a data directory: its files are compared with the identity of the node and with each other.
 //!
-//! If the directory may belong to another node, the node does not start, and the error contains both values. Each start
-//! stores a new incarnation, so that two runs of a node can always be distinguished. It does that only after all
-//! checks: otherwise a start that is refused for an old file would make the right file look old, too. The commits
-//! before that need only one sync each: the next start would repeat them.
+//! 1. `log.redb` must match the identity of the node. Otherwise the error contains both values.
+//! 2. The engine finds its blobs (`blobs/ring/start.rs`), and `checks` compares them with `log.redb`.
+//! 3. `state.redb` must belong to the same directory.
+//! 4. `redb/scan.rs` builds the indexes, and the rows must fit them.
+//! 5. The start is counted: it gets a new incarnation. The engine repairs its free space.
+//!
+//! Step 5 is last. If a refused start were counted, the correct file would lack that start when the operator puts it
+//! back. The commits before step 5 need only one sync each, because the next start would repeat them.
 
 mod checks;
 mod options;
@@ -34,10 +38,7 @@ use crate::limits;
 use crate::raft::Membership;
 use crate::types::{ClusterId, Incarnation, NodeId, PartitionId, PastLife, StorageId};
 pub(crate) use checks::fit_log;
-use checks::{
-    DeferredLoss, check_commits, check_copy, check_end, check_epoch, check_last_stop, check_marks, check_no_engine,
-    check_receipt,
-};
+use checks::{DeferredLoss, check_blobs, check_copy, check_marks, check_may_start, check_no_engine, check_receipt};
 pub use options::{Options, Purpose};
 
 /// The identity of a node, which its data directory must match.
@@ -265,14 +266,14 @@ pub fn open_with(
     if !stored.has_state {
         remember_state(&log)?;
     }
-    let writes_receipts = stored.engine.needs_receipt() && !options.purpose.only_reads();
+    let writes_receipts = stored.engine.needs_receipt() && !options.purpose.is_inspection();
     let receipt = writes_receipts.then(|| Receipt::open(&*env.disk, stored.storage_id));
     let (log, scanned) = LogFile::load(log, blobs, receipt.transpose()?, identity.logs())?;
     if options.checks_marks {
         check_marks(&log, &state, &mut loss)?;
     }
     loss.check(options.purpose)?;
-    let (incarnation, earlier) = match options.purpose.only_reads() {
+    let (incarnation, earlier) = match options.purpose.is_inspection() {
         true => Default::default(),
         false => count_start(env, &log, stored.blobs_created, options.purpose)?,
     };
@@ -342,16 +343,7 @@ fn open_log(
     let opened = {
         let mut meta = Meta::open(log, &transaction)?;
         let storage_id = meta.check_format()?;
-        if !options.purpose.only_reads() && options.purpose != Purpose::Recover && meta.recovering()?.is_some() {
-            return Err(
-                log.mismatch("has an unfinished recovery; run `kapu recover` on this data directory again. If `kapu restore` has created it, empty it and repeat that command".to_owned())
-            );
-        }
-        let obeys_refusal = !options.purpose.only_reads() && !options.purpose.deletes_refusal();
-        if let Some(reason) = meta.refusal()?.filter(|_| obeys_refusal) {
-            let file = log.file().to_owned();
-            return Err(StorageError::Refused { file, reason });
-        }
+        check_may_start(&meta, options.purpose)?;
         if meta.origin()? == Origin::New {
             // The node has made no promises yet, so the current settings apply.
             meta.bind(identity)?;
@@ -362,13 +354,8 @@ fn open_log(
         let starts = meta.starts()?;
         loss.defer(engine.check_files(&*env.disk))?;
         let blobs = LogFile::open_blobs(&*env.disk, log, &transaction, (storage_id, starts == 0), engine)?;
-        // A recovery needs everything up to the last start, with the token skips of earlier recoveries.
-        check_epoch(log, &*blobs, starts).map_err(|error| loss.explain(error))?;
         let last_run = LastRun::open(log, &transaction)?;
-        loss.defer(check_end(&*blobs, &last_run, starts))?;
-        let at_last_start = meta.lives()?.last().map_or(0, |life| life.commits);
-        check_commits(&*blobs, LOG_FILE, at_last_start).map_err(|error| loss.explain(error))?;
-        loss.defer(check_last_stop(&*blobs, &last_run))?;
+        check_blobs(&*blobs, &meta, &last_run, loss)?;
         let file = env.disk.directory().map(|directory| directory.join(engine.file()));
         let blobs_created = file.and_then(|file| created_us(&file));
         if last_run.is_copy(blobs_created)? {
@@ -397,8 +384,8 @@ fn open_log(
     Ok(opened)
 }
 
-/// Stores a new incarnation in both files of the log, and deletes a refusal if `purpose` says so. Returns the new
-/// incarnation, and the earlier ones.
+/// Stores a new incarnation in `log.redb`, and its number of starts as the epoch of the blobs. Deletes a refusal if
+/// `purpose` says so. Returns the new incarnation, and the earlier ones.
 fn count_start(
     env: &Env,
     log: &LogFile,
@@ -426,6 +413,7 @@ fn count_start(
     if log.writes_receipts() {
         LastRun::open(database, &transaction)?.expect_receipt(starts)?;
     }
+    // The blobs first: `check_epoch` accepts blobs that are one start ahead, but not blobs that are behind.
     log.start(starts)?;
     database.commit(transaction)?;
     Ok((incarnation, earlier))

@@ -262,15 +262,7 @@ impl Blobs for Ring {
     }
 
     fn start(&self, epoch: u64) -> Result<(), StorageError> {
-        assert!(epoch > 0, "epochs begin with 1");
-        self.lock().epoch = epoch;
-        if self.lock().length == 0 {
-            self.grow(GROWTH)?;
-        }
-        self.write_head()?;
-        self.rewrite_last()?;
-        self.repair()?;
-        self.file.sync_data()
+        self.begin_epoch(epoch)
     }
 
     fn seqs(&self) -> Range<u64> {

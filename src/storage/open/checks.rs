@@ -26,8 +26,45 @@ pub(super) fn check_no_engine(env: &Env, meta: &Meta<'_>) -> Result<(), StorageE
     }
 }
 
+/// Checks that no unfinished recovery and no refusal by the peers forbids this start.
+pub(super) fn check_may_start(meta: &Meta<'_>, purpose: Purpose) -> Result<(), StorageError> {
+    if purpose.is_inspection() {
+        return Ok(());
+    }
+    if purpose != Purpose::Recover && meta.recovering()?.is_some() {
+        let reason = "has an unfinished recovery; run `kapu recover` on this data directory again. If `kapu restore` \
+                      has created it, empty it and repeat that command";
+        return Err(meta.database.mismatch(reason.to_owned()));
+    }
+    match meta.refusal()?.filter(|_| !purpose.deletes_refusal()) {
+        Some(reason) => Err(StorageError::Refused {
+            file: meta.database.file().to_owned(),
+            reason,
+        }),
+        None => Ok(()),
+    }
+}
+
+/// Checks that the blobs contain all that `log.redb` has recorded.
+///
+/// A loss from before the last start is final: a recovery needs everything up to there, with the token skips of earlier
+/// recoveries. A later loss is deferred, because `kapu recover` accepts it.
+pub(super) fn check_blobs(
+    blobs: &dyn Blobs,
+    meta: &Meta<'_>,
+    last_run: &LastRun<'_>,
+    loss: &mut DeferredLoss,
+) -> Result<(), StorageError> {
+    let starts = meta.starts()?;
+    check_epoch(meta.database, blobs, starts).map_err(|error| loss.explain(error))?;
+    loss.defer(check_end(blobs, last_run, starts))?;
+    let at_last_start = meta.lives()?.last().map_or(0, |life| life.commits);
+    check_commits(blobs, LOG_FILE, at_last_start).map_err(|error| loss.explain(error))?;
+    loss.defer(check_last_stop(blobs, last_run))
+}
+
 /// Checks that the two files of the log are of the same time. An interrupted start may have reached only the blobs.
-pub(super) fn check_epoch(log: &NamedDatabase, blobs: &dyn Blobs, starts: u64) -> Result<(), StorageError> {
+fn check_epoch(log: &NamedDatabase, blobs: &dyn Blobs, starts: u64) -> Result<(), StorageError> {
     let epoch = blobs.last_epoch();
     if epoch < starts {
         let reason = format!("it is missing, empty, damaged or too old: it lacks the last start that {LOG_FILE} knows");
@@ -41,7 +78,7 @@ pub(super) fn check_epoch(log: &NamedDatabase, blobs: &dyn Blobs, starts: u64) -
 }
 
 /// Checks that the blobs reach the last group commit that `file` has recorded.
-pub(super) fn check_commits(blobs: &dyn Blobs, file: &str, recorded: u64) -> Result<(), StorageError> {
+fn check_commits(blobs: &dyn Blobs, file: &str, recorded: u64) -> Result<(), StorageError> {
     let last = blobs.seqs().end - 1;
     if last < recorded {
         let reason = format!(
@@ -53,13 +90,13 @@ pub(super) fn check_commits(blobs: &dyn Blobs, file: &str, recorded: u64) -> Res
 }
 
 /// Checks that the blobs reach the last clean stop.
-pub(super) fn check_last_stop(blobs: &dyn Blobs, last_run: &LastRun<'_>) -> Result<(), StorageError> {
+fn check_last_stop(blobs: &dyn Blobs, last_run: &LastRun<'_>) -> Result<(), StorageError> {
     check_commits(blobs, LOG_FILE, last_run.last_blob()?).map_err(StorageError::of_last_commits)
 }
 
-/// Fails if the space after the last blob is damaged, unless the last run has stopped cleanly at that blob. If the
-/// blobs have a later epoch, `last_run` may be from an old copy of its file.
-pub(super) fn check_end(blobs: &dyn Blobs, last_run: &LastRun<'_>, starts: u64) -> Result<(), StorageError> {
+/// Fails if the space after the last blob is damaged, unless the last run has stopped cleanly at that blob. The clean
+/// stop counts only if both files know the same last start. Otherwise `log.redb` may be an older copy.
+fn check_end(blobs: &dyn Blobs, last_run: &LastRun<'_>, starts: u64) -> Result<(), StorageError> {
     match blobs.last_epoch() == starts && last_run.stopped_at(blobs.seqs().end - 1)? {
         true => Ok(()),
         false => blobs.check_end().map_err(StorageError::of_last_commits),
@@ -90,7 +127,7 @@ impl DeferredLoss {
     }
 
     /// Adds the loss to the error of a later check, because it is the probable cause.
-    pub(super) fn explain(&self, mut error: StorageError) -> StorageError {
+    fn explain(&self, mut error: StorageError) -> StorageError {
         if let StorageError::Corrupt { reason, .. } = &mut error
             && let Some(StorageError::LostCommits { file, reason: cause }) = &self.0
         {

@@ -44,8 +44,8 @@ pub enum Purpose {
     RunOnCopy,
     /// A node starts with `--ignore-refusal`.
     RunDespiteRefusal,
-    /// A command reads the directory of a stopped node. This is no start: there is no incarnation, and nothing may be
-    /// written.
+    /// A command reads the directory of a stopped node. No start is counted, and the caller must not write to the
+    /// stores. Opening still commits to both databases, so it needs write access.
     Inspect,
     /// The same, to learn whether the last commits are lost.
     FindLoss,
@@ -54,7 +54,7 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    pub(super) const fn only_reads(self) -> bool {
+    pub(super) const fn is_inspection(self) -> bool {
         matches!(self, Self::Inspect | Self::FindLoss)
     }
 

@@ -1,11 +1,11 @@
 //! The files of the logs: one with the recent group commits, and `log.redb` with everything that is older.
 //!
 //! - One blob for each group commit, with consecutive numbers (see [`crate::storage::blobs`]).
-//! - `first_blob`: the place of the first blob that is still needed.
-//! - `rewrite`: (partition, index) -> blob with one entry, for live entries whose original blob was removed.
-//! - `parts`: partition -> blob with the base and the hard state at the time when blobs were last removed.
+//! - `FIRST_BLOB`: the place of the first blob that is still needed.
+//! - `MOVED`: (partition, index) -> blob with one entry, for live entries whose original blob was removed.
+//! - `BASES`: partition -> blob with the base and the hard state at the time when blobs were last removed.
 //!
-//! The state of the log results from `parts`, then `rewrite`, then all blobs in order. Damage is never repaired or
+//! The state of the log results from `BASES`, then `MOVED`, then all blobs in order. Damage is never repaired or
 //! skipped: if a blob is missing or damaged, the error contains its number.
 //!
 //! This module is in `redb`, and not in `log`, because only this folder uses the tables of redb.
@@ -32,8 +32,8 @@ use crate::types::{Index, PartitionId, StorageId};
 
 /// Sequence number, number of the first sector, and position.
 const FIRST_BLOB: TableDefinition<(), (u64, u64, u64)> = TableDefinition::new("first_blob");
-pub(super) const REWRITE: TableDefinition<(u32, u64), &[u8]> = TableDefinition::new("rewrite");
-pub(super) const PARTS: TableDefinition<u32, &[u8]> = TableDefinition::new("parts");
+pub(super) const MOVED: TableDefinition<(u32, u64), &[u8]> = TableDefinition::new("rewrite");
+pub(super) const BASES: TableDefinition<u32, &[u8]> = TableDefinition::new("parts");
 /// The number of moved entries that are read at a time.
 const MOVED_READ_ENTRIES: u64 = 16;
 
@@ -57,8 +57,8 @@ impl LogFile {
         transaction
             .open_table(FIRST_BLOB)
             .map_err(|error| database.error(error))?;
-        transaction.open_table(REWRITE).map_err(|error| database.error(error))?;
-        transaction.open_table(PARTS).map_err(|error| database.error(error))?;
+        transaction.open_table(MOVED).map_err(|error| database.error(error))?;
+        transaction.open_table(BASES).map_err(|error| database.error(error))?;
         Ok(())
     }
 
@@ -165,9 +165,9 @@ impl LogFile {
         database: NamedDatabase,
         blobs: Box<dyn Blobs>,
         receipt: Option<Receipt>,
-        partitions: u32,
+        logs: u32,
     ) -> Result<(Self, Scanned), StorageError> {
-        let (indexes, found) = scan::scan(&database, &*blobs, partitions)?;
+        let (indexes, found) = scan::scan(&database, &*blobs, logs)?;
         Ok((
             Self {
                 database,
@@ -356,12 +356,12 @@ impl LogFile {
         partition: PartitionId,
         run: Run,
     ) -> Result<Vec<Entry>, StorageError> {
-        let rewrite = transaction
-            .open_table(REWRITE)
+        let moved = transaction
+            .open_table(MOVED)
             .map_err(|error| self.database.error(error))?;
         let range = (partition.0, run.first.0)..=(partition.0, run.last.0);
         let mut entries = Vec::new();
-        for row in rewrite.range(range).map_err(|error| self.database.error(error))? {
+        for row in moved.range(range).map_err(|error| self.database.error(error))? {
             let (key, value) = row.map_err(|error| self.database.error(error))?;
             let (_, index) = key.value();
             let damaged = |error| row_error(&self.database, partition, index, error);

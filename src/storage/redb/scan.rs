@@ -1,12 +1,12 @@
 //! The initial scan of the log's files, which builds the indexes of the partitions.
 //!
-//! It applies `parts`, then `rewrite`, then all blobs in order. It does not change the file. It stops at the first
+//! It applies `BASES`, then `MOVED`, then all blobs in order. It does not change the file. It stops at the first
 //! damaged row, with an error that names it.
 
 use redb::{ReadTransaction, ReadableTable as _};
 
 use super::database::NamedDatabase;
-use super::log_file::{PARTS, REWRITE, read_blob, row_error, slot};
+use super::log_file::{BASES, MOVED, read_blob, row_error, slot};
 use crate::raft::Position;
 use crate::storage::StorageError;
 use crate::storage::blobs::{Blobs, blob_error};
@@ -21,33 +21,29 @@ pub struct Scanned {
     pub first_blob: u64,
     /// The length of each blob in bytes.
     pub blob_bytes: Vec<usize>,
-    /// The base of each partition in `parts`. The index may have a later one from a blob.
+    /// The base of each partition in `BASES`. The index may have a later one from a blob.
     pub saved_bases: Vec<Position>,
-    /// The first and the last row of each partition in `rewrite`.
+    /// The first and the last row of each partition in `MOVED`.
     pub moved: Vec<Option<(Index, Index)>>,
 }
 
-/// Scans the files of a cluster with `partitions` partitions.
+/// Scans the files of `logs` partitions, which include the system partition.
 ///
 /// # Errors
 /// [`StorageError::Corrupt`] with the first damaged blob or row.
-pub fn scan(
-    database: &NamedDatabase,
-    blobs: &dyn Blobs,
-    partitions: u32,
-) -> Result<(Vec<LogIndex>, Scanned), StorageError> {
+pub fn scan(database: &NamedDatabase, blobs: &dyn Blobs, logs: u32) -> Result<(Vec<LogIndex>, Scanned), StorageError> {
     let mut scan = Scan {
         database,
-        indexes: (0..partitions).map(|_| LogIndex::default()).collect(),
+        indexes: (0..logs).map(|_| LogIndex::default()).collect(),
         found: Scanned {
-            moved: (0..partitions).map(|_| None).collect(),
+            moved: (0..logs).map(|_| None).collect(),
             ..Scanned::default()
         },
     };
     let transaction = database.begin_read()?;
-    scan.parts(&transaction)?;
+    scan.bases(&transaction)?;
     scan.found.saved_bases = scan.indexes.iter().map(LogIndex::base).collect();
-    scan.rewrite(&transaction)?;
+    scan.moved(&transaction)?;
     scan.blobs(blobs)?;
     scan.check()?;
     Ok((scan.indexes, scan.found))
@@ -62,25 +58,25 @@ struct Scan<'d> {
 
 impl Scan<'_> {
     fn index(&mut self, partition: PartitionId) -> Result<&mut LogIndex, StorageError> {
-        let count = self.indexes.len();
+        let last = self.indexes.len() - 1;
         let unknown = || {
             self.database.corrupt(format!(
-                "it contains partition {partition}, but there are only {count} partitions"
+                "it contains partition {partition}, but the last one is the system partition {last}"
             ))
         };
         self.indexes.get_mut(slot(partition)).ok_or_else(unknown)
     }
 
-    fn parts(&mut self, transaction: &ReadTransaction) -> Result<(), StorageError> {
+    fn bases(&mut self, transaction: &ReadTransaction) -> Result<(), StorageError> {
         let database = self.database;
-        let parts = transaction.open_table(PARTS).map_err(|error| database.error(error))?;
-        for row in parts.iter().map_err(|error| database.error(error))? {
+        let rows = transaction.open_table(BASES).map_err(|error| database.error(error))?;
+        for row in rows.iter().map_err(|error| database.error(error))? {
             let (key, value) = row.map_err(|error| database.error(error))?;
-            let place = key.value();
-            let bad = |error| database.corrupt(format!("the row of partition {place} is damaged: {error}"));
-            for item in record::decode(value.value(), u64::from(place)).map_err(bad)? {
+            let number = key.value();
+            let bad = |error| database.corrupt(format!("the row of partition {number} is damaged: {error}"));
+            for item in record::decode(value.value(), u64::from(number)).map_err(bad)? {
                 let (partition, record) = item.map_err(bad)?;
-                if partition.0 != place {
+                if partition.0 != number {
                     return Err(bad(RecordError::Field("partition")));
                 }
                 self.replay(partition, record, None)?;
@@ -89,21 +85,21 @@ impl Scan<'_> {
         Ok(())
     }
 
-    fn rewrite(&mut self, transaction: &ReadTransaction) -> Result<(), StorageError> {
+    fn moved(&mut self, transaction: &ReadTransaction) -> Result<(), StorageError> {
         let database = self.database;
-        let rewrite = transaction.open_table(REWRITE).map_err(|error| database.error(error))?;
-        for row in rewrite.iter().map_err(|error| database.error(error))? {
+        let rows = transaction.open_table(MOVED).map_err(|error| database.error(error))?;
+        for row in rows.iter().map_err(|error| database.error(error))? {
             let (key, value) = row.map_err(|error| database.error(error))?;
-            let (owner, place) = key.value();
-            let bad = |error| row_error(database, PartitionId(owner), place, error);
-            for item in record::decode(value.value(), place).map_err(bad)? {
+            let (number, index) = key.value();
+            let bad = |error| row_error(database, PartitionId(number), index, error);
+            for item in record::decode(value.value(), index).map_err(bad)? {
                 let (partition, record) = item.map_err(bad)?;
-                if partition.0 != owner {
+                if partition.0 != number {
                     return Err(bad(RecordError::Field("partition")));
                 }
                 self.replay(partition, record, None)?;
                 let moved = &mut self.found.moved[slot(partition)];
-                *moved = Some((moved.map_or(Index(place), |(first, _)| first), Index(place)));
+                *moved = Some((moved.map_or(Index(index), |(first, _)| first), Index(index)));
             }
         }
         Ok(())

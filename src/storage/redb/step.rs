@@ -5,7 +5,7 @@
 
 use redb::{Table, WriteTransaction};
 
-use super::log_file::{LogFile, PARTS, REWRITE};
+use super::log_file::{BASES, LogFile, MOVED};
 use crate::storage::StorageError;
 use crate::storage::blobs::blob_error;
 use crate::storage::log::Saved;
@@ -27,24 +27,24 @@ pub struct Step<'s> {
 impl Step<'_> {
     pub fn run(&self, indexes: &[LogIndex], saved: &[Saved]) -> Result<(), StorageError> {
         let database = self.file.database();
-        let mut rewrite = self
+        let mut moved = self
             .transaction
-            .open_table(REWRITE)
+            .open_table(MOVED)
             .map_err(|error| database.error(error))?;
-        let mut parts = self
+        let mut bases = self
             .transaction
-            .open_table(PARTS)
+            .open_table(BASES)
             .map_err(|error| database.error(error))?;
         for (partition, (index, saved)) in (0..).map(PartitionId).zip(indexes.iter().zip(saved)) {
-            self.remove_rows(&mut rewrite, partition, saved.replaced(index))?;
-            self.remove_rows(&mut rewrite, partition, saved.dead(index))?;
-            let moved = index.has_hard_state_below(self.cut);
-            if index.base() != saved.base || moved {
-                self.save_part(&mut parts, partition, index)?;
+            self.remove_rows(&mut moved, partition, saved.replaced(index))?;
+            self.remove_rows(&mut moved, partition, saved.dead(index))?;
+            let loses_hard_state = index.has_hard_state_below(self.cut);
+            if index.base() != saved.base || loses_hard_state {
+                self.save_base(&mut bases, partition, index)?;
             }
         }
         for runs in self.live_runs(indexes).chunk_by(|(a, ..), (b, ..)| a == b) {
-            self.move_blob(&mut rewrite, runs)?;
+            self.move_blob(&mut moved, runs)?;
         }
         self.file.set_first_blob(self.transaction, self.cut)
     }
@@ -63,7 +63,7 @@ impl Step<'_> {
     /// Copies the entries of `runs`, which are all in one blob, to their own rows.
     fn move_blob(
         &self,
-        rewrite: &mut Table<'_, (u32, u64), &'static [u8]>,
+        moved: &mut Table<'_, (u32, u64), &'static [u8]>,
         runs: &[LiveRun],
     ) -> Result<(), StorageError> {
         let database = self.file.database();
@@ -78,7 +78,7 @@ impl Step<'_> {
                 let index = entry.index.0;
                 encoder.clear();
                 encoder.entries(partition, &[entry]);
-                rewrite
+                moved
                     .insert((partition.0, index), encoder.seal(index))
                     .map_err(|error| database.error(error))?;
             }
@@ -86,9 +86,9 @@ impl Step<'_> {
         Ok(())
     }
 
-    fn save_part(
+    fn save_base(
         &self,
-        parts: &mut Table<'_, u32, &'static [u8]>,
+        bases: &mut Table<'_, u32, &'static [u8]>,
         partition: PartitionId,
         index: &LogIndex,
     ) -> Result<(), StorageError> {
@@ -96,7 +96,7 @@ impl Step<'_> {
         encoder.base(partition, index.base());
         encoder.hard_state(partition, index.hard_state());
         let row = encoder.seal(u64::from(partition.0));
-        parts
+        bases
             .insert(partition.0, row)
             .map_err(|error| self.file.database().error(error))?;
         Ok(())
@@ -104,13 +104,13 @@ impl Step<'_> {
 
     fn remove_rows(
         &self,
-        rewrite: &mut Table<'_, (u32, u64), &'static [u8]>,
+        moved: &mut Table<'_, (u32, u64), &'static [u8]>,
         partition: PartitionId,
         rows: Option<(Index, Index)>,
     ) -> Result<(), StorageError> {
         let Some((from, end)) = rows else { return Ok(()) };
         let range = (partition.0, from.0)..(partition.0, end.0);
-        rewrite
+        moved
             .retain_in(range, |_, _| false)
             .map_err(|error| self.file.database().error(error))
     }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Mutex;
 
-use super::{Found, HEAD, HEADER, NoBlob, Ring, SECTOR, State, Trailer, UNUSED};
+use super::{Found, GROWTH, HEAD, HEADER, NoBlob, Ring, SECTOR, State, Trailer, UNUSED};
 use crate::storage::blobs::Place;
 use crate::storage::named_file::NamedFile;
 use crate::storage::redb::LOG_FILE;
@@ -88,9 +88,22 @@ impl Ring {
         }
     }
 
+    /// Makes `epoch` durable, together with all blobs that were found.
+    pub(super) fn begin_epoch(&self, epoch: u64) -> Result<(), StorageError> {
+        assert!(epoch > 0, "epochs begin with 1");
+        self.lock().epoch = epoch;
+        if self.lock().length == 0 {
+            self.grow(GROWTH)?;
+        }
+        self.write_head()?;
+        self.rewrite_last()?;
+        self.repair()?;
+        self.file.sync_data()
+    }
+
     /// Writes the last blob again, so that the next sync makes it durable: the earlier process may have ended between
     /// its write and its sync, and after a failed sync, the system may keep data in memory that no later sync writes.
-    pub(super) fn rewrite_last(&self) -> Result<(), StorageError> {
+    fn rewrite_last(&self) -> Result<(), StorageError> {
         let (last, end) = {
             let state = self.lock();
             (state.blobs.back().copied(), state.next.position)
@@ -105,7 +118,7 @@ impl Ring {
     }
 
     /// Overwrites the damaged sectors. Otherwise the list could end at one of them after a later crash.
-    pub(super) fn repair(&self) -> Result<(), StorageError> {
+    fn repair(&self) -> Result<(), StorageError> {
         let (file, count) = (self.file.name(), self.damaged_sectors.len());
         if count > 0 {
             tracing::warn!(
@@ -118,8 +131,9 @@ impl Ring {
         positions.try_for_each(|position| self.file.write(position * SECTOR as u64, &unused))
     }
 
-    /// Checks that no sector belongs to a blob after the next one: it would prove that the next one was acknowledged.
-    /// Returns the positions of the damaged sectors.
+    /// Fails if an intact sector belongs to a blob after the next one: then the next one was acknowledged. Also fails
+    /// if a sector of the next blob is beyond the length in the head: then the head is too old. Returns the positions
+    /// of the damaged sectors.
     fn scan_sectors(&self) -> Result<Vec<u64>, StorageError> {
         let State { length, next, .. } = *self.lock();
         let (end, mut damaged) = (self.file.len()? / SECTOR as u64, Vec::new());
