@@ -279,6 +279,10 @@ pub const STATE_EVENTS_SEARCHED_MAX: usize = 4 * 1024;
 /// a caller that has gone becomes free.
 pub const WATCH_MS_MAX: u64 = 60_000;
 
+/// The same for a request that passes through the forwarder, as all unary calls do. The leader does not learn that the
+/// client of such a request has gone.
+pub const FORWARDED_WATCH_MS_MAX: u64 = 10_000;
+
 /// The default of the maximum number of callers that wait for the events of one partition. Above it, they get
 /// [`Full::Watchers`](crate::types::Full).
 pub const WATCHERS_MAX_DEFAULT: usize = 4 * 1024;

@@ -136,7 +136,7 @@ pub struct Watch {
     target: WatchTarget,
     /// Where the next request for each partition continues. `None` before the first reply.
     after: BTreeMap<PartitionId, Option<Bookmark>>,
-    /// The partitions that have not continued yet.
+    /// The partitions that have not returned `Watched` yet.
     unanswered: BTreeSet<PartitionId>,
     /// Whether a partition has answered a request with a revision. From then on, `Full` is not reported: others can
     /// take the room between two requests, and a full partition still returns the events that it has.
@@ -304,7 +304,7 @@ impl Watch {
                 self.restart = None;
                 *self = started?;
                 self.is_established = true;
-                // With `has_begun`, callers tell a position that was of no use from a later gap.
+                // `has_begun` stays false, so the caller sees that its starting position was refused.
                 if !had_begun {
                     self.unanswered = self.after.keys().copied().collect();
                 }

@@ -267,8 +267,8 @@ impl Watches {
             return reply.send(Ok(Answer::new(Watched::Events { events, revision })));
         }
         if self.waiting >= self.waiting_max {
-            // A refusal has no revision, so that of a watcher that asks again and again would be forgotten. But a new
-            // revision in each reply would make it ask without a pause.
+            // `Full` contains no revision, so the revision of a refused watcher ages until it gets `Compacted`. Send a
+            // newer one, but only if its revision is old: after a successful reply, the watcher retries at once.
             return reply.send(match self.is_old(begin) {
                 true => Ok(Answer::new(Watched::Events { events, revision })),
                 false => Err(Full::Watchers(self.waiting_max as u64).into()),

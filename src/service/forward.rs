@@ -38,8 +38,6 @@ use crate::warning::RareWarning;
 
 /// The timeout of a request whose client has none.
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
-/// The longest time for which a watch waits. So the leader soon frees the place of a watcher that has disconnected.
-const WATCH_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// The pauses between attempts. They double.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(80);
@@ -118,7 +116,7 @@ impl Forwarder {
     ) -> Result<Outcome, RequestError> {
         let _slot = self.admit(&request)?;
         let timeout = match request {
-            Request::Watch(_) => timeout.min(WATCH_TIMEOUT_MAX),
+            Request::Watch(_) => timeout.min(Duration::from_millis(limits::FORWARDED_WATCH_MS_MAX)),
             _ if timeout == Duration::MAX => TIMEOUT_DEFAULT,
             _ => timeout,
         };

@@ -1088,8 +1088,8 @@ pub mod lock_service_client {
         }
         /// Returns the events of the locks in one partition as soon as there are any. Send the next request with the revision
         /// of the reply: so no event is lost, also if the leader changes. If nothing happens, the node replies without events,
-        /// after the same time as for a waiting Lock. To begin, send a request without a revision, which is answered at once, and
-        /// then list the locks.
+        /// after the same time as for a waiting Lock, but at most 10 s (60 s in a pipeline without `forward`). To begin, send a
+        /// request without a revision, which is answered at once, and then list the locks.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchRequest>,
@@ -1215,8 +1215,8 @@ pub mod lock_service_server {
         ) -> std::result::Result<tonic::Response<super::LockReply>, tonic::Status>;
         /// Returns the events of the locks in one partition as soon as there are any. Send the next request with the revision
         /// of the reply: so no event is lost, also if the leader changes. If nothing happens, the node replies without events,
-        /// after the same time as for a waiting Lock. To begin, send a request without a revision, which is answered at once, and
-        /// then list the locks.
+        /// after the same time as for a waiting Lock, but at most 10 s (60 s in a pipeline without `forward`). To begin, send a
+        /// request without a revision, which is answered at once, and then list the locks.
         async fn watch(
             &self,
             request: tonic::Request<super::WatchRequest>,
