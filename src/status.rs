@@ -40,6 +40,8 @@ pub enum Topic {
     RefusedCertificate,
     /// It has refused a new certificate or access file.
     RefusedFile,
+    /// It trusts a CA, but lacks the list of the certificates that this CA has revoked.
+    RevocationList,
     /// Its audit log loses lines.
     AuditLog,
     /// Its certificate ends soon.
@@ -48,11 +50,12 @@ pub enum Topic {
 
 impl Topic {
     /// All topics.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::SecondCluster,
         Self::DataDirectory,
         Self::RefusedCertificate,
         Self::RefusedFile,
+        Self::RevocationList,
         Self::AuditLog,
         Self::CertificateEnds,
     ];
@@ -65,6 +68,7 @@ impl Topic {
             Self::DataDirectory => "data_directory",
             Self::RefusedCertificate => "refused_certificate",
             Self::RefusedFile => "refused_file",
+            Self::RevocationList => "revocation_list",
             Self::AuditLog => "audit_log",
             Self::CertificateEnds => "certificate_ends",
         }

@@ -156,10 +156,17 @@ impl Tls {
             .min_by_key(super::Certificate::expires_at)
     }
 
-    /// Whether the certificate of this node was revoked or had expired at the last change of the files.
+    /// Whether the certificate of this node was invalid at the last change of the files, and still is.
     #[must_use]
     pub fn is_refused(&self) -> bool {
-        self.configs().refusal.is_some()
+        self.configs().is_still_refused()
+    }
+
+    /// The name of a CA of `kapu certs` that is in `ca.crt`, but not in `ca.crl`. Its revoked certificates are valid.
+    #[cfg(feature = "node")]
+    #[must_use]
+    pub fn ca_without_list(&self) -> Option<String> {
+        revocations::ca_without_list(&self.configs().files)
     }
 
     /// A client has no task that reloads its files, so it does that before it connects.

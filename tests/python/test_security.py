@@ -300,6 +300,42 @@ def test_a_revoked_node_refuses_revoked_clients(tmp_path):
         assert "other nodes refuse its certificate" in admin.run(node, "status", "--check", code=1)
 
 
+def test_the_revocation_of_a_node_is_also_for_clients(tmp_path):
+    kapu("certs", "init", tmp_path / "certs", "--nodes", "a")
+    kapu("certs", "node", tmp_path / "certs", "node-1", "--hosts", "a")
+    advice = kapu("certs", "revoke", tmp_path / "certs", "node-1")
+    assert "of node-1: 2." in advice and "each client" in advice
+    assert "each client" not in kapu("certs", "revoke", tmp_path / "certs", "admin")
+
+
+def test_revocations_work_after_a_change_of_the_ca(tmp_path):
+    """Symptoms: the node wanted the list of a removed CA forever. It did not warn if a trusted CA had no list."""
+    new = tmp_path / "new"
+    kapu("certs", "init", new, "--nodes", "127.0.0.1")
+    with SecureCluster(tmp_path, []) as cluster:
+        node, old = cluster.nodes[0], cluster.certs
+
+        def install(name, *folders, separator="\n", logs="the new certificates are in use"):
+            before = node.log.read_text().count(logs)
+            (tmp_path / name).write_text(separator.join((folder / name).read_text().strip() for folder in folders))
+            (tmp_path / name).replace(node.tls_dir / name)
+            poll(lambda: node.log.read_text().count(logs) > before)
+
+        install("ca.crt", old, new, separator="", logs="add a line break")
+        install("ca.crt", old, new, logs="lacks the list of")
+        assert "accepts revoked certificates" in cluster.admin.run(node, "status", "--check", code=1)
+        install("ca.crl", old, new)
+        poll(lambda: 'kapu_node_warning{topic="revocation_list"} 0' in node.get("/metrics").text)
+        shutil.copy(new / "node-1/tls.key", node.tls_dir)
+        install("tls.crt", new / "node-1")
+        install("ca.crt", new)
+        admin = User(new / "admin")
+        admin.run(node, "status")
+        kapu("certs", "revoke", new, "admin")
+        install("ca.crl", new)
+        assert "CertificateRevoked" in admin.run(node, "status", code=77)
+
+
 def test_the_commands_for_certificates_warn_while_two_cas_are_trusted(tmp_path):
     own, other = tmp_path / "own", tmp_path / "other"
     for folder in own, other:

@@ -40,6 +40,13 @@ struct Record {
     revoked_at: Option<u64>,
 }
 
+/// The revoked certificates of one name.
+#[derive(Debug)]
+pub struct Revoked {
+    pub is_node: bool,
+    pub count: usize,
+}
+
 pub struct Authority {
     folder: PathBuf,
     issuer: Issuer<'static, KeyPair>,
@@ -164,20 +171,28 @@ impl Authority {
         Ok(folder)
     }
 
-    pub fn revoke(&self, name: &str) -> Result<(), Failure> {
+    /// Revokes all certificates of `name` that the records list.
+    pub fn revoke(&self, name: &str) -> Result<Revoked, Failure> {
         let mut records = self.records()?;
-        if !records.iter().any(|record| record.name == name) {
+        let Some(is_node) = records
+            .iter()
+            .find(|record| record.name == name)
+            .map(|record| record.is_node)
+        else {
             return Err(invalid(format!(
                 "{name} has no certificate; {} has all names",
                 self.folder.join(RECORDS).display()
             )));
-        }
+        };
         self.check_lists_beside_key()?;
+        let mut count = 0;
         for record in records.iter_mut().filter(|record| record.name == name) {
             record.revoked_at.get_or_insert(SystemClock.wall().as_secs());
+            count += 1;
         }
         self.save(&records)?;
-        self.publish_revoked(&records, SystemClock.wall())
+        self.publish_revoked(&records, SystemClock.wall())?;
+        Ok(Revoked { is_node, count })
     }
 
     /// Also writes the list to the folders of all certificates, so that a later copy of one has no old list.

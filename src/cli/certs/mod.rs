@@ -12,7 +12,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{note, print};
 use crate::cli::seams::random_bytes;
 use crate::security::{ADMIN, FileError, TOKEN_PREFIX, Token, hash_token};
-use authority::Authority;
+use authority::{Authority, Revoked};
 
 /// The name of the access file that `init` writes.
 pub const ACCESS_FILE: &str = "access.toml";
@@ -115,24 +115,28 @@ pub fn run(command: CertsCommand, node_name: &str) -> Result<Exit, Failure> {
             issue(&subject, &[])?,
             subject.name
         ),
-        CertsCommand::Revoke { folder, name } => {
-            let authority = Authority::open(&folder)?;
-            authority.revoke(&name)?;
-            warn_of_other_cas(&authority);
-            let action = match authority.other_cas().is_empty() {
-                true => "Copy",
-                false => {
-                    "ca.crl has one list for each CA, and only the first is new. Replace each other list with the newest one of its CA. Then copy"
-                }
-            };
-            format!(
-                "{action} {}/ca.crl to the --tls-dir of each node. Until then, they still accept {name}.",
-                folder.display()
-            )
-        }
+        CertsCommand::Revoke { folder, name } => revoke(&folder, &name)?,
     };
     print(&format!("{advice}\n"))?;
     Ok(Exit::Yes)
+}
+
+/// Returns what the operator must do next.
+fn revoke(folder: &Path, name: &str) -> Result<String, Failure> {
+    let authority = Authority::open(folder)?;
+    let Revoked { is_node, count } = authority.revoke(name)?;
+    warn_of_other_cas(&authority);
+    let action = match authority.other_cas().is_empty() {
+        true => "Copy",
+        false => {
+            "ca.crl has one list for each CA, and only the first is new. Replace each other list with the newest one of its CA. Then copy"
+        }
+    };
+    let (folder, clients) = (folder.display(), if is_node { " and of each client" } else { "" });
+    Ok(format!(
+        "Revoked certificates of {name}: {count}. If this folder is a restored copy, newer ones stay valid.\n\
+         {action} {folder}/ca.crl to the --tls-dir of each node{clients}. Until then, they still accept {name}."
+    ))
 }
 
 fn warn_of_other_cas(authority: &Authority) {

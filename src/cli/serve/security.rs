@@ -109,8 +109,9 @@ struct Reloader {
     /// The text of the access file at the last read, and the text that is in use.
     read: String,
     applied: Option<String>,
-    /// The last warning about the end of the certificate.
+    /// The last warnings about the end of the certificate, and about a missing revocation list.
     expiry_warning: Option<String>,
+    list_warning: Option<String>,
 }
 
 impl Reloader {
@@ -155,10 +156,11 @@ impl Reloader {
             .tls
             .as_ref()
             .and_then(|tls| tls.first_to_expire()?.expiry_warning(SystemClock.wall()));
-        if let Some(warning) = expiry.as_ref().filter(|_| expiry != self.expiry_warning) {
-            tracing::warn!("{warning}");
-        }
-        self.expiry_warning.clone_from(&expiry);
+        warn_once(expiry, &mut self.expiry_warning);
+        let missing_list = self.tls.as_ref().and_then(Tls::ca_without_list).map(|ca| {
+            format!("its ca.crl lacks the list of {ca}, so it accepts revoked certificates; append the newest ca.crl of that CA")
+        });
+        warn_once(missing_list, &mut self.list_warning);
         let is_refused = self.tls.as_ref().is_some_and(Tls::is_refused);
         for (topic, applies, text) in [
             (
@@ -179,7 +181,9 @@ impl Reloader {
         ] {
             self.warnings.set(topic, applies.then_some(text));
         }
-        self.warnings.set(Topic::CertificateEnds, expiry.as_deref());
+        self.warnings
+            .set(Topic::CertificateEnds, self.expiry_warning.as_deref());
+        self.warnings.set(Topic::RevocationList, self.list_warning.as_deref());
         let trust = self.tls.as_ref().map(Tls::trust);
         let in_use: String = trust.into_iter().chain(self.applied.clone()).collect();
         let hash = if in_use.is_empty() {
@@ -191,6 +195,13 @@ impl Reloader {
             .findings
             .send_modify(|findings| findings.security_hash = hash);
     }
+}
+
+fn warn_once(warning: Option<String>, last: &mut Option<String>) {
+    if let Some(text) = warning.as_ref().filter(|_| warning != *last) {
+        tracing::warn!("{text}");
+    }
+    *last = warning;
 }
 
 /// Logs each change, and each error once.

@@ -10,7 +10,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::sign::SingleCertAndKey;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 
 use super::{Files, Tls};
@@ -137,6 +137,7 @@ pub struct Configs {
     pub chain: Vec<Certificate>,
     /// Why other nodes refuse that chain, if it is that of a node.
     pub refusal: Option<FileError>,
+    own: Option<Arc<CertifiedKey>>,
     pub client: ClientConfig,
     /// `None` without an own certificate.
     #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only nodes accept connections"))]
@@ -190,9 +191,16 @@ impl Configs {
             trust,
             chain,
             refusal,
+            own,
             client,
             server,
         })
+    }
+
+    /// Verifies a refused chain again, because the cause may have been a wrong clock.
+    pub fn is_still_refused(&self) -> bool {
+        let chain = self.own.as_ref().map_or(&[][..], |own| &own.cert);
+        self.refusal.is_some() && self.trust.verify_node(chain).is_err()
     }
 }
 

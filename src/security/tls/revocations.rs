@@ -16,16 +16,24 @@ pub fn check(new: &Files, old: &Files) -> Result<(), FileError> {
 }
 
 fn compare(new: &Files, old: &Files) -> Result<(), String> {
-    let (retired, new_lists) = (&subjects(old) - &subjects(new), lists(new)?);
-    for (issuer, old_list) in lists(old)?.iter().filter(|(issuer, _)| !retired.contains(*issuer)) {
+    let (old_subjects, new_subjects, new_lists) = (subjects(old), subjects(new), lists(new)?);
+    for (issuer, old_list) in &lists(old)? {
+        let is_trusted = new_subjects.contains(issuer);
+        // An issuer that is in none of the files may be the intermediate CA of a client. `kapu certs` creates none.
+        if !is_trusted && (old_subjects.contains(issuer) || is_own_ca(issuer)) {
+            continue;
+        }
         let Some(new_list) = new_lists.get(issuer).filter(|list| list.version >= old_list.version) else {
+            let advice = match is_trusted {
+                true => "",
+                false => ". If that CA is no longer used, restart this process",
+            };
             return Err(format!(
-                "the list of {issuer} is missing, or older than the one in use; the file needs the newest list of each CA"
+                "the list of {issuer} is missing, or older than the one in use; the file needs the newest list of each CA{advice}"
             ));
         };
         // Only the lists of `kapu certs` never shrink; other CAs remove expired certificates.
-        if issuer.starts_with(&format!("CN={}", Tls::OWN_CA_PREFIX)) && !new_list.serials.is_superset(&old_list.serials)
-        {
+        if is_own_ca(issuer) && !new_list.serials.is_superset(&old_list.serials) {
             return Err(format!(
                 "the list of {issuer} lacks certificates that are revoked. It was made in an old copy of the folder of the CA; use the \
                  latest copy, or repeat the missing revocations"
@@ -33,6 +41,19 @@ fn compare(new: &Files, old: &Files) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// A trusted CA of `kapu certs` whose list is not in `ca.crl`. Unlike other CAs, these always have one.
+pub fn ca_without_list(files: &Files) -> Option<String> {
+    // The file is optional.
+    files.revoked.as_ref()?;
+    let mut own_cas = subjects(files).into_iter().filter(|name| is_own_ca(name));
+    own_cas.find(|name| lists(files).is_ok_and(|lists| !lists.contains_key(name)))
+}
+
+fn is_own_ca(name: &str) -> bool {
+    name.strip_prefix("CN=")
+        .is_some_and(|name| name.starts_with(Tls::OWN_CA_PREFIX))
 }
 
 /// The names in `ca.crt`, and those of the intermediate CAs in `tls.crt`.
