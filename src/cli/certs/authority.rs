@@ -235,7 +235,10 @@ impl Authority {
         let text = read_file(&path)?;
         let lists = Vec::from_iter(lists_in(&text).filter(|list| parse_x509_crl(list).is_ok()));
         // A comment may follow the last list.
-        let sections = text.split_inclusive(END_OF_LIST).filter(|part| part.contains("-----"));
+        let is_comment = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
+        let sections = text
+            .split_inclusive(END_OF_LIST)
+            .filter(|part| !part.lines().all(is_comment));
         let is_complete = lists.len() == sections.count();
         if is_complete && lists.iter().any(|list| self.has_signed(list)) {
             return Ok(());

@@ -142,12 +142,20 @@ fn a_damaged_list_of_the_ca_is_not_replaced() {
     let cut = &list[..list.len() - 40];
     // During a change of the CA, the file has two lists.
     let second_is_cut = list.clone() + cut;
-    for damaged in ["", cut, &second_is_cut, &list.replace('A', "B"), &huge] {
+    let second_is_zeros = list.clone() + &"\0".repeat(list.len());
+    for damaged in [
+        "",
+        cut,
+        &second_is_cut,
+        &second_is_zeros,
+        &list.replace('A', "B"),
+        &huge,
+    ] {
         replace(&path, damaged).unwrap();
         assert!(authority.revoke("thief").unwrap_err().message.contains(Tls::REVOKED));
         assert!(std::fs::read_to_string(&path).unwrap() == damaged);
     }
-    replace(&path, &(list + "# a comment\n")).unwrap();
+    replace(&path, &(list + "\n# ---------- a comment\n")).unwrap();
     authority.revoke("thief").unwrap();
 }
 
