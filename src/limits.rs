@@ -384,6 +384,8 @@ pub const FORWARD_PING_INTERVAL: Duration = Duration::from_millis(500);
 pub const FORWARD_PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum time for a TCP connection to a node.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum time for a connection between nodes, with its TLS handshake.
+pub const PEER_HANDSHAKE_TIMEOUT: Duration = CONNECT_TIMEOUT.saturating_mul(2);
 /// With TLS, this replaces [`CONNECTION_START_MS`] at the port for clients: thousands of them may connect at once.
 pub const CLIENT_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The number of TLS handshakes of a port that compute before other tasks get their turn.

@@ -185,7 +185,7 @@ pub(crate) async fn serve(
 
 fn configure(endpoint: Endpoint) -> Endpoint {
     endpoint
-        .connect_timeout(2 * limits::CONNECT_TIMEOUT)
+        .connect_timeout(limits::PEER_HANDSHAKE_TIMEOUT)
         .http2_keep_alive_interval(limits::PEER_PING_INTERVAL)
         .keep_alive_timeout(limits::PEER_PING_INTERVAL)
         .keep_alive_while_idle(true)

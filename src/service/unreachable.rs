@@ -7,7 +7,7 @@ use crate::limits;
 use crate::types::NodeId;
 
 /// How long a node counts as unreachable after a failed connection. The next attempt to connect ends within this time.
-const UNREACHABLE_FOR: Duration = limits::CONNECT_TIMEOUT.saturating_mul(3);
+const UNREACHABLE_FOR: Duration = limits::PEER_HANDSHAKE_TIMEOUT.saturating_add(Duration::from_secs(1));
 /// Shorter failures are normal: a leader that stops may close its port before this node knows the next leader.
 const WARN_AFTER: Duration = Duration::from_secs(1);
 /// After this time without a failure, the next one counts as a new fault. There may be no success between two restarts

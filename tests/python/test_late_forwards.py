@@ -10,6 +10,7 @@ import pytest
 from kapu.v1.lock_pb2 import LockRequest, PipelineReply, PipelineRequest
 
 from nodes import LONG_MS, TIMEOUT, Cluster, free_address, poll
+from secure import SecureCluster
 
 
 class Relay:
@@ -47,15 +48,20 @@ class Relay:
         return data
 
 
-@pytest.fixture
-def relayed(tmp_path):
+@contextlib.contextmanager
+def with_relay(cluster):
     """A follower, its leader, and the relay in front of the leader's peer port."""
-    cluster = Cluster(tmp_path, ["--priority", 0], [], partitions=1)
     leader, hidden = cluster.nodes[1], free_address()
     leader.flags[leader.flags.index("--peer-listen") + 1] = hidden
     relay = Relay(leader.peer_address, hidden)
     with relay.listener, cluster:
         yield cluster.follower(), leader, relay
+
+
+@pytest.fixture
+def relayed(tmp_path):
+    with with_relay(Cluster(tmp_path, ["--priority", 0], [], partitions=1)) as parts:
+        yield parts
 
 
 def give_up_on(node, path, **body):
@@ -147,3 +153,13 @@ def test_a_node_that_stops_says_how_many_forwards_it_has_read(tmp_path):
             leader.process.terminate()
             assert dict(replies.trailing_metadata()) == {"kapu-requests-read": "2"}
             requests.put(None)
+
+
+def test_a_handshake_without_an_answer_is_given_up_before_the_request(tmp_path, name):
+    """Symptom: with TLS, one dead connection blocked all forwards to a leader for 15 s, and leases ended."""
+    with with_relay(SecureCluster(tmp_path, ["--priority", 0], [])) as (follower, _, relay):
+        # A handshake begins with this name, in plain text. The forwarder connects at its first request.
+        relay.marker = b"node.kapu.internal"
+        assert follower.send_once("GET", "/v1/lock", params={"resource": name}).status_code == 404
+        assert relay.marker is None
+        relay.release.set()

@@ -238,9 +238,10 @@ impl Connection {
     /// The timeout is for the connection and the stream together: a suspended node accepts connections but sends
     /// nothing.
     async fn open(&self) -> Result<Pipeline, CallError> {
-        let timeout = match self.credentials.tls {
-            Some(_) => limits::CLIENT_HANDSHAKE_TIMEOUT,
-            None => limits::CONNECT_TIMEOUT,
+        let timeout = match (&self.credentials.tls, self.target) {
+            (Some(_), Target::ClientPort) => limits::CLIENT_HANDSHAKE_TIMEOUT,
+            (Some(_), Target::PeerPort) => limits::PEER_HANDSHAKE_TIMEOUT,
+            (None, _) => limits::CONNECT_TIMEOUT,
         };
         let failure = TlsFailure::default();
         let pipeline = tokio::select! {
