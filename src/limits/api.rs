@@ -56,8 +56,8 @@ pub const PEER_PIPELINE_WAITERS_MAX: usize = FORWARDED_REQUESTS_MAX;
 /// The maximum number of requests without a reply that a node has forwarded to one leader. Further ones wait at the
 /// node. The rest of the leader's pipeline is left for renewals. `client/grpc/window.rs` says which requests count.
 pub const FORWARD_WINDOW_REQUESTS: usize = PIPELINE_REQUESTS_MAX / 4 * 3;
-/// The maximum number of `Leave` requests without a reply that have passed this window. Further ones wait like other
-/// requests. Otherwise they would delay renewals if thousands of waiters disconnect together.
+/// The maximum number of `Leave` requests without a reply that have passed this window, or that a forwarder has given
+/// to its own node. Further ones wait. Otherwise they would delay renewals if thousands of waiters disconnect together.
 pub const FORWARD_URGENT_LEAVES_MAX: usize = PIPELINE_REQUESTS_MAX / 8;
 /// The maximum number of tasks that a node runs for clients of REST and etcd, and that can outlive their call: a place
 /// in a line until the node has given it up, the opening of a session, and a revocation. Above it, requests that wait

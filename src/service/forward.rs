@@ -67,6 +67,8 @@ struct Inner {
     watching: Semaphore,
     /// Also separate, so that a flood of other requests does not end leases.
     renewing: Semaphore,
+    /// For partitions that this node leads. `client/grpc/window.rs` has the same limit for each other leader.
+    own_leaves: Semaphore,
     unreachable: Mutex<UnreachableNodes>,
     cannot_forward: RareWarning,
 }
@@ -84,6 +86,7 @@ impl Forwarder {
             waiting: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
             watching: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
             renewing: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
+            own_leaves: Semaphore::new(limits::FORWARD_URGENT_LEAVES_MAX),
             unreachable: Mutex::default(),
             cannot_forward: RareWarning::default(),
         }))
@@ -279,7 +282,7 @@ impl Forwarder {
         if leader == self.node().id() {
             return tokio::select! {
                 biased;
-                result = self.0.own.request_within(request.clone(), timeout) => result,
+                result = self.execute_here(request, timeout) => result,
                 () = self.0.clock.sleep(patience) => Err(RequestError::Unknown("the request was not executed in time")),
             };
         }
@@ -314,6 +317,15 @@ impl Forwarder {
             }
             CallError::Request(error) => error,
         })
+    }
+
+    /// Thousands of waiters may disconnect together. Their `Leave` requests must not fill the mailbox of a partition.
+    async fn execute_here(&self, request: &Request, timeout: Duration) -> Result<Outcome, RequestError> {
+        let _permit = match request {
+            Request::Command(Command::Leave { .. }) => self.0.own_leaves.acquire().await.ok(),
+            _ => None,
+        };
+        self.0.own.request_within(request.clone(), timeout).await
     }
 
     /// The client address of the leader of a partition, if that is known and another node.
@@ -368,11 +380,12 @@ impl Forwarder {
 
 /// The leader for the next attempt, and its term: that of `hint`, unless this node knows a later term.
 ///
-/// Older versions send hints with term zero. This ignores them, because term zero disables [`LockHandle::check_term`].
+/// Term zero is never used, because it disables [`LockHandle::check_term`]. Older versions send it in hints. And a node
+/// without a replica may forget the term just after it has named the leader.
 fn route((known, term): (Option<NodeId>, Term), hint: Option<LeaderHint>) -> Option<(NodeId, Term)> {
     match hint {
         Some(hint) if hint.term >= term && hint.term != Term::default() => Some((hint.node, hint.term)),
-        _ => Some((known?, term)),
+        _ => (term != Term::default()).then_some((known?, term)),
     }
 }
 
@@ -442,5 +455,6 @@ mod tests {
             None,
             "any leader would accept term zero"
         );
+        assert_eq!(route((Some(known), Term(0)), None), None);
     }
 }

@@ -10,7 +10,8 @@
 //! | any other | yes | yes |
 //!
 //! An urgent request that is held back waits like any other. `KeepAlive` names no owner, so it always passes.
-//! A `Leave` is urgent only while fewer than [`FORWARD_URGENT_LEAVES_MAX`] urgent ones have no reply.
+//! A `Leave` is urgent only while fewer than [`FORWARD_URGENT_LEAVES_MAX`] urgent ones have no reply. Further
+//! ones are held back, and become urgent in their order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,6 +28,8 @@ pub struct ForwardWindow {
     unanswered: BTreeSet<u64>,
     /// The same for each `Leave` that was sent as urgent.
     urgent_leaves: BTreeSet<u64>,
+    /// The ids in `held_back` that only wait for room in `urgent_leaves`.
+    next_leaves: BTreeSet<u64>,
     /// By id, which is the order of the calls. Each has the time until which it may be sent.
     held_back: BTreeMap<u64, (Queued, Duration)>,
     /// The commands in `held_back` that are not urgent, with their ids.
@@ -44,6 +47,9 @@ impl ForwardWindow {
         if may_go {
             return Some(self.record_sent(next));
         }
+        if is_leave(&next.request) && !self.has_command_of_same_owner(&next.request) {
+            self.next_leaves.insert(next.id);
+        }
         if let Some(key) = lock_and_owner(&next.request).filter(|_| !is_urgent) {
             self.by_owner.insert((key, next.id));
         }
@@ -53,21 +59,26 @@ impl ForwardWindow {
         None
     }
 
-    /// The oldest request that is held back, if there is room. Drops late ones; their calls end at their timeout.
+    /// The next request that was held back, if there is room. Drops late ones; their calls end at their timeout.
     pub fn release(&mut self, now: Duration) -> Option<Queued> {
-        while self.has_room() {
-            let (next, until) = self.remove(*self.held_back.keys().next()?)?;
+        loop {
+            let (next, until) = self.remove(self.next_to_release()?)?;
             if now <= until {
                 return Some(self.record_sent(next));
             }
         }
-        None
+    }
+
+    fn next_to_release(&self) -> Option<u64> {
+        let leave = self.next_leaves.first().filter(|_| self.has_room_for_leave());
+        let oldest = || self.held_back.keys().next().filter(|_| self.has_room());
+        leave.or_else(oldest).copied()
     }
 
     /// Records a reply. Returns whether a request can now be released.
     pub fn answered(&mut self, id: u64) -> bool {
-        self.urgent_leaves.remove(&id);
-        self.unanswered.remove(&id) && !self.held_back.is_empty()
+        let has_counted = self.unanswered.remove(&id) || self.urgent_leaves.remove(&id);
+        has_counted && self.next_to_release().is_some()
     }
 
     /// Drops the request of a call that has given up, unless it was sent.
@@ -77,6 +88,7 @@ impl ForwardWindow {
 
     fn remove(&mut self, id: u64) -> Option<(Queued, Duration)> {
         let (next, until) = self.held_back.remove(&id)?;
+        self.next_leaves.remove(&id);
         if let Some(key) = lock_and_owner(&next.request) {
             self.by_owner.remove(&(key, id));
         }
@@ -85,6 +97,10 @@ impl ForwardWindow {
 
     fn has_room(&self) -> bool {
         self.unanswered.len() < FORWARD_WINDOW_REQUESTS
+    }
+
+    fn has_room_for_leave(&self) -> bool {
+        self.urgent_leaves.len() < FORWARD_URGENT_LEAVES_MAX
     }
 
     fn has_command_of_same_owner(&self, request: &Request) -> bool {
@@ -98,7 +114,7 @@ impl ForwardWindow {
         let is_urgent = self.is_urgent(&next.request);
         if !is_waiter && !is_urgent {
             self.unanswered.insert(next.id);
-        } else if matches!(next.request, Request::Command(Command::Leave { .. })) {
+        } else if is_leave(&next.request) {
             self.urgent_leaves.insert(next.id);
         }
         next
@@ -107,11 +123,15 @@ impl ForwardWindow {
     /// A late watch misses events. After a late `Leave`, a client that has gone may get the lock.
     fn is_urgent(&self, request: &Request) -> bool {
         match request {
-            Request::Command(Command::Leave { .. }) => self.urgent_leaves.len() < FORWARD_URGENT_LEAVES_MAX,
+            Request::Command(Command::Leave { .. }) => self.has_room_for_leave(),
             Request::Watch(_) => true,
             _ => request.is_needed_for_renewal(),
         }
     }
+}
+
+const fn is_leave(request: &Request) -> bool {
+    matches!(request, Request::Command(Command::Leave { .. }))
 }
 
 fn lock_and_owner(request: &Request) -> Option<(Resource, Owner)> {
@@ -241,6 +261,24 @@ mod tests {
         assert!(goes(&mut window, last + 2, Request::Command(wanted("b").leave())));
         window.answered(0);
         assert_eq!(released(&mut window, START), [last]);
+    }
+
+    /// Symptom: only 512 of 2,000 `Leave` requests passed a backlog, so a client that had gone got the lock.
+    #[test]
+    fn a_leave_that_was_held_back_takes_the_next_urgent_place_but_not_before_its_lock_request() {
+        let (mut window, leave) = (full(), |owner| Request::Command(wanted(owner).leave()));
+        let last = NEXT + FORWARD_URGENT_LEAVES_MAX as u64;
+        assert!((NEXT..last).all(|id| goes(&mut window, id, leave("gone"))));
+        for (id, request) in (last..).zip([wanted("a").into(), leave("a"), leave("b"), leave("c"), leave("d")]) {
+            assert!(!goes(&mut window, id, request));
+        }
+        window.cancel(last + 2);
+        for (answered, next) in [(NEXT, last + 3), (last + 3, last + 4)] {
+            assert!(window.answered(answered));
+            assert_eq!(released(&mut window, START), [next]);
+        }
+        assert!(!window.answered(NEXT + 1));
+        assert_eq!(released(&mut window, START), [] as [u64; 0]);
     }
 
     /// Symptom: a client was told that its lease was extended, and then its earlier final extend shortened it.

@@ -1,5 +1,6 @@
 //! A forwarder whose requests are delayed on their way to the leader, or do not reach it.
 
+use futures_util::future::join_all;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::*;
@@ -7,6 +8,7 @@ use crate::admin::{AdminCaller, AdminRequest};
 use crate::client::{CallOptions, Caller};
 use crate::env::TokioSpawn;
 use crate::error::{CallError, LeaderHint, Overloaded};
+use crate::limits::PENDING_REQUESTS_MAX;
 use crate::status::NodeStatus;
 use crate::types::Term;
 
@@ -216,6 +218,31 @@ async fn cancel_and_see_two_leaves(pair: &mut Pair) -> bool {
         () = pair.nodes[0].node().wait_for_other_leader(PartitionId(0), NodeId(2)) => false,
         is_repeated = cancel => is_repeated,
     }
+}
+
+/// Symptom: 64,000 waiters at the leader disconnected. Their `Leave` requests filled the mailbox of the partition,
+/// which then refused renewals for seconds.
+#[tokio::test]
+async fn leaves_do_not_fill_the_mailbox_of_this_node() {
+    let (node, locks) = start_one_of(1, FencingToken(1)).await;
+    in_time(async {
+        while locks.node().cluster().is_none() {
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
+    let (sent, clock) = (mpsc::unbounded_channel().0, Arc::new(SystemClock));
+    let forwarder = Forwarder::new(locks, Arc::new(Peer { sent, error: None }), clock, Arc::new(TokioSpawn));
+    forwarder.request(try_lock("a"), TEST_TIME_MAX).await.unwrap();
+    let Request::Command(Command::Lock(gone)) = lock("gone") else {
+        unreachable!()
+    };
+    let requests = std::iter::repeat_n(Request::Command(gone.leave()), 2 * PENDING_REQUESTS_MAX).chain([try_lock("a")]);
+    // Without the budget of tokio, all are sent before the partition runs.
+    let results = join_all(requests.map(|request| forwarder.request(request, TEST_TIME_MAX)));
+    let results = tokio::task::coop::unconstrained(results).await;
+    assert_eq!(results.into_iter().find_map(Result::err), None);
+    node.stop().await;
 }
 
 /// Symptom: a lease of etcd took a lock again after its `Unlock`, and kept it as long as its program ran.
