@@ -225,6 +225,11 @@ async fn unknown_path(request: axum::extract::Request) -> Response {
     if !server::is_grpc(&request) {
         return rest::wrong_path(path).into_response();
     }
-    let status = etcd::not_served(path).unwrap_or_else(|| Status::unimplemented(format!("kapu does not serve {path}")));
+    let status = etcd::not_served(path).unwrap_or_else(|| {
+        Status::unimplemented(match kahuna::advice_if_not_served(path) {
+            Some(advice) => format!("kapu does not serve {path}; {advice}"),
+            None => format!("kapu does not serve {path}"),
+        })
+    });
     status.into_http()
 }

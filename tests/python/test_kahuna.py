@@ -179,12 +179,19 @@ def test_a_lock_stays_held_when_its_leader_is_killed(locker, cluster, name, part
         ({"durability": None}, "durability is null; give the number 0"),
         ({"durabilty": 1}, '"durabilty" is unknown, and durability is missing'),
         ({"lockId": "eW91"}, "the field owner twice"),
+        ({"lockName": "other"}, "the field resource twice"),
     ],
 )
 def test_invalid_input_over_rest_has_a_reason(follower, name, wrong, words):
     body = {"resource": name, "owner": "bWU=", "expiresMs": LONG_MS, **wrong}
     reply = follower.post("/v1/locks/try-lock", **body).json()
     assert reply["type"] == kahuna.INVALID_INPUT and words in reply["detail"] and len(reply["detail"]) <= 303
+
+
+def test_a_call_for_keys_learns_that_only_locks_are_served(follower):
+    assert "only Kahuna's locks" in follower.post("/v1/kv/try-set").json()["detail"]
+    with follower.channel() as channel, pytest.raises(grpc.RpcError, match="only Kahuna's locks"):
+        channel.unary_unary("/KeyValuer/TrySetKeyValue")(b"", timeout=TIMEOUT)
 
 
 def test_invalid_input_over_grpc_has_a_reason_in_a_field_that_kahuna_ignores(follower):

@@ -534,7 +534,8 @@ def test_terraform_locks_a_state_and_learns_the_holder(follower, name):
     assert busy.status_code == 423 and busy.json().items() >= first.items()
     assert not follower.send("UNLOCK", path, json=second).ok
     assert follower.holder(name)["owner"] == "id-1"
-    assert follower.send("UNLOCK", path, json=first).status_code == 200
+    replies = [follower.send("UNLOCK", path, json=first) for _ in range(2)]
+    assert [(reply.status_code, reply.json()["was_held"]) for reply in replies] == [(200, True), (200, False)]
     assert follower.send("LOCK", path, json=second, params={"ttl_ms": LONG_MS}).status_code == 200
     assert follower.holder(name)["expires_in_ms"] <= LONG_MS
 

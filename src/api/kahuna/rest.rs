@@ -23,7 +23,7 @@ const PATHS: [(&str, Operation); 4] = [
 ];
 
 /// All fields that [`execute`] reads.
-const FIELDS: [&str; 5] = ["resource", "owner", "lockId", "expiresMs", "durability"];
+const FIELDS: [&str; 6] = ["resource", "lockName", "owner", "lockId", "expiresMs", "durability"];
 
 /// The fields in the body of a call. A map would hide that a field is repeated.
 struct Body(Vec<(String, Value)>);
@@ -163,11 +163,11 @@ fn encode(operation: Operation, reply: Reply) -> Json<Value> {
 }
 
 async fn execute(entrance: &Entrance, operation: Operation, body: &Body) -> Result<Reply, Failure> {
-    // Some versions of the client use the second name.
+    // Some versions of the client use the second names.
     let owner = BASE64_STANDARD.decode(body.text(&["owner", "lockId"])?);
     let call = Call {
         operation,
-        resource: &body.text(&["resource"])?,
+        resource: &body.text(&["resource", "lockName"])?,
         owner: &owner.map_err(|error| Failure::invalid(format_args!("the owner is not in base64: {error}")))?,
         expires_ms: body.field(&["expiresMs"])?,
         durability: body.durability()?,

@@ -27,6 +27,7 @@ use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouterExt as _};
 use utoipa_axum::routes;
 
 use super::entrance::{Answered, Entrance, LEADER_KEY};
+use super::kahuna;
 use super::large_replies::LargeReply;
 use crate::clock::millis;
 use crate::lock::{self, Outcome};
@@ -141,7 +142,7 @@ pub fn wrong_path(path: &str) -> Problem {
         _ if path.starts_with("/v1/lock/") => {
             "give the name of the lock as `resource`: in the query string of GET /v1/lock, or in the body of POST /v1/lock"
         }
-        _ => "/openapi.json describes its calls for locks",
+        _ => kahuna::advice_if_not_served(path).unwrap_or("/openapi.json describes its calls for locks"),
     };
     Problem::new(Kind::WrongPath, format!("kapu does not serve {path}; {advice}"))
 }

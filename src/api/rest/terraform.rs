@@ -64,9 +64,11 @@ pub async fn answer(
         }
     };
     match outcome {
-        Outcome::Locked { .. } | Outcome::Unlocked => Ok(StatusCode::OK.into_response()),
-        // Terraform repeats a call whose reply was lost.
-        Outcome::LockDoesNotExist if method == "UNLOCK" => Ok(StatusCode::OK.into_response()),
+        Outcome::Locked { .. } => Ok(StatusCode::OK.into_response()),
+        // Terraform repeats a call whose reply was lost, so a free lock is no error. The body is for users of curl.
+        Outcome::Unlocked | Outcome::LockDoesNotExist if method == "UNLOCK" => {
+            Ok(Json(json!({ "was_held": outcome == Outcome::Unlocked })).into_response())
+        }
         Outcome::Busy(holder) => Ok((StatusCode::LOCKED, Json(describe(&holder))).into_response()),
         outcome => Err(outcome.into()),
     }
