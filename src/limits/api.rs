@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::REQUEST_BYTES_MAX;
+use super::{PENDING_REQUESTS_MAX, REQUEST_BYTES_MAX};
 
 /// The maximum number of open streams and unary calls of one client connection. Above it they wait at the client.
 pub const CONNECTION_STREAMS_MAX: u32 = 4 * 1024;
@@ -56,9 +56,12 @@ pub const PEER_PIPELINE_WAITERS_MAX: usize = FORWARDED_REQUESTS_MAX;
 /// The maximum number of requests without a reply that a node has forwarded to one leader. Further ones wait at the
 /// node. The rest of the leader's pipeline is left for renewals. `client/grpc/window.rs` says which requests count.
 pub const FORWARD_WINDOW_REQUESTS: usize = PIPELINE_REQUESTS_MAX / 4 * 3;
-/// The maximum number of `Leave` requests without a reply that have passed this window, or that a forwarder has given
-/// to its own node. Further ones wait. Otherwise they would delay renewals if thousands of waiters disconnect together.
+/// The maximum number of `Leave` requests without a reply that have passed this window. Further ones wait for their
+/// turn. Otherwise they would delay renewals if thousands of waiters disconnect together.
 pub const FORWARD_URGENT_LEAVES_MAX: usize = PIPELINE_REQUESTS_MAX / 8;
+/// The maximum number of `Leave` requests that a forwarder has in one partition of its own node. Further ones wait, so
+/// that the partition has room for renewals. An `Unlock` passes those that wait, so the limit must not be low.
+pub const OWN_LEAVES_MAX: usize = PENDING_REQUESTS_MAX / 4;
 /// The maximum number of tasks that a node runs for clients of REST and etcd, and that can outlive their call: a place
 /// in a line until the node has given it up, the opening of a session, and a revocation. Above it, requests that wait
 /// are refused as overloaded.

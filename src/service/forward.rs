@@ -67,8 +67,8 @@ struct Inner {
     watching: Semaphore,
     /// Also separate, so that a flood of other requests does not end leases.
     renewing: Semaphore,
-    /// For partitions that this node leads. `client/grpc/window.rs` has the same limit for each other leader.
-    own_leaves: Semaphore,
+    /// One for each partition, used while this node leads it. `client/grpc/window.rs` has a limit for other leaders.
+    own_leaves: Vec<Semaphore>,
     unreachable: Mutex<UnreachableNodes>,
     cannot_forward: RareWarning,
 }
@@ -77,6 +77,7 @@ impl Forwarder {
     /// A forwarder for the clients of the node `own`. `peers` sends requests to the peer addresses of other nodes.
     #[must_use]
     pub fn new(own: LockHandle, peers: Arc<dyn Caller>, clock: Arc<dyn Clock>, spawn: Arc<dyn Spawn>) -> Self {
+        let own_leaves = (0..own.node().partitions()).map(|_| Semaphore::new(limits::OWN_LEAVES_MAX));
         Self(Arc::new(Inner {
             own,
             peers,
@@ -86,7 +87,7 @@ impl Forwarder {
             waiting: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
             watching: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
             renewing: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
-            own_leaves: Semaphore::new(limits::FORWARD_URGENT_LEAVES_MAX),
+            own_leaves: own_leaves.collect(),
             unreachable: Mutex::default(),
             cannot_forward: RareWarning::default(),
         }))
@@ -282,7 +283,7 @@ impl Forwarder {
         if leader == self.node().id() {
             return tokio::select! {
                 biased;
-                result = self.execute_here(request, timeout) => result,
+                result = self.execute_here(partition, request, timeout) => result,
                 () = self.0.clock.sleep(patience) => Err(RequestError::Unknown("the request was not executed in time")),
             };
         }
@@ -320,9 +321,14 @@ impl Forwarder {
     }
 
     /// Thousands of waiters may disconnect together. Their `Leave` requests must not fill the mailbox of a partition.
-    async fn execute_here(&self, request: &Request, timeout: Duration) -> Result<Outcome, RequestError> {
+    async fn execute_here(
+        &self,
+        partition: PartitionId,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<Outcome, RequestError> {
         let _permit = match request {
-            Request::Command(Command::Leave { .. }) => self.0.own_leaves.acquire().await.ok(),
+            Request::Command(Command::Leave { .. }) => self.0.own_leaves[partition.0 as usize].acquire().await.ok(),
             _ => None,
         };
         self.0.own.request_within(request.clone(), timeout).await

@@ -2,6 +2,8 @@
 
 use futures_util::future::join_all;
 use tokio::sync::{Semaphore, mpsc};
+use tokio::task::coop::unconstrained;
+use tokio::task::yield_now;
 
 use super::*;
 use crate::admin::{AdminCaller, AdminRequest};
@@ -221,27 +223,45 @@ async fn cancel_and_see_two_leaves(pair: &mut Pair) -> bool {
 }
 
 /// Symptom: 64,000 waiters at the leader disconnected. Their `Leave` requests filled the mailbox of the partition,
-/// which then refused renewals for seconds.
+/// which then refused renewals for seconds. With one limit for all partitions, an `Unlock` passed the `Leave` in
+/// another partition, so a client that had gone got the lock.
 #[tokio::test]
-async fn leaves_do_not_fill_the_mailbox_of_this_node() {
-    let (node, locks) = start_one_of(1, FencingToken(1)).await;
+async fn a_flood_of_leaves_neither_fills_the_mailbox_nor_delays_another_partition() {
+    let (env, mut config) = (Env::memory(&MemoryNetwork::default()).unwrap(), voter(NodeId(1), 1));
+    config.partitions = 2;
+    let node = start(env, config, FencingToken(1)).await.unwrap();
+    let (locks, sent) = (LockHandle::new(node.handle()), mpsc::unbounded_channel().0);
+    let peer = Arc::new(Peer { sent, error: None });
+    let forwarder = Forwarder::new(locks.clone(), peer, Arc::new(SystemClock), Arc::new(TokioSpawn));
     in_time(async {
-        while locks.node().cluster().is_none() {
-            tokio::task::yield_now().await;
+        while forwarder.request(try_lock("a"), TEST_TIME_MAX).await.is_err() {
+            yield_now().await
         }
     })
     .await;
-    let (sent, clock) = (mpsc::unbounded_channel().0, Arc::new(SystemClock));
-    let forwarder = Forwarder::new(locks, Arc::new(Peer { sent, error: None }), clock, Arc::new(TokioSpawn));
-    forwarder.request(try_lock("a"), TEST_TIME_MAX).await.unwrap();
     let Request::Command(Command::Lock(gone)) = lock("gone") else {
         unreachable!()
     };
-    let requests = std::iter::repeat_n(Request::Command(gone.leave()), 2 * PENDING_REQUESTS_MAX).chain([try_lock("a")]);
-    // Without the budget of tokio, all are sent before the partition runs.
-    let results = join_all(requests.map(|request| forwarder.request(request, TEST_TIME_MAX)));
-    let results = tokio::task::coop::unconstrained(results).await;
+    let _waiter = send(&locks, gone.clone().into(), TEST_TIME_MAX);
+    let mut names = (0..).map(|number: u32| Resource::new(&number.to_string()).unwrap());
+    let resource = names
+        .find(|name| name.partition(2) != gone.resource.partition(2))
+        .unwrap();
+    let flooded = Acquire {
+        resource,
+        ..gone.clone()
+    };
+    forwarder.request(flooded.clone().into(), TEST_TIME_MAX).await.unwrap();
+
+    let flood = std::iter::repeat_n(Request::Command(flooded.leave()), 2 * PENDING_REQUESTS_MAX);
+    let requests = flood.chain([flooded.into(), Request::Command(gone.leave()), unlock("a")]);
+    // Without the budget of tokio, all are sent before the partitions run.
+    let results = unconstrained(join_all(
+        requests.map(|request| forwarder.request(request, TEST_TIME_MAX)),
+    ))
+    .await;
     assert_eq!(results.into_iter().find_map(Result::err), None);
+    assert_eq!(locks.request(get()).await, Ok(Outcome::LockDoesNotExist));
     node.stop().await;
 }
 
