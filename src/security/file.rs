@@ -22,6 +22,17 @@ impl FileError {
     }
 }
 
+/// Refuses two items of PEM on one line. The parser would silently skip the second one.
+pub fn check_pem_lines(path: &Path, text: &str) -> Result<(), FileError> {
+    match text.contains("----------BEGIN ") {
+        true => Err(FileError::new(
+            path,
+            "a line has both END and BEGIN; add a line break before -----BEGIN",
+        )),
+        false => Ok(()),
+    }
+}
+
 /// Reads a text of at most [`SECURITY_FILE_BYTES_MAX`].
 pub fn read(path: &Path) -> Result<String, FileError> {
     let mut text = String::new();

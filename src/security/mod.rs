@@ -35,6 +35,8 @@ pub use certificate::Certificate;
 pub use credentials::{Credentials, TOKEN_PREFIX, Token};
 pub use file::FileError;
 #[cfg(feature = "cli")]
+pub(crate) use file::check_pem_lines;
+#[cfg(feature = "cli")]
 pub(crate) use file::read as read_file;
 pub(crate) use stream::{Stream, TlsFailure};
 pub use tls::{NODE_NAME_DEFAULT, Tls};

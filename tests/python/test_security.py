@@ -308,6 +308,13 @@ def test_the_revocation_of_a_node_is_also_for_clients(tmp_path):
     assert "each client" not in kapu("certs", "revoke", tmp_path / "certs", "admin")
 
 
+def test_a_node_without_the_list_of_its_ca_fails_the_check(tmp_path):
+    cluster = SecureCluster(tmp_path, [])
+    (cluster.nodes[0].tls_dir / "ca.crl").unlink()
+    with cluster:
+        assert "accepts revoked certificates" in cluster.admin.run(cluster.nodes[0], "status", "--check", code=1)
+
+
 def test_revocations_work_after_a_change_of_the_ca(tmp_path):
     """Symptoms: the node wanted the list of a removed CA forever. It did not warn if a trusted CA had no list."""
     new = tmp_path / "new"
@@ -341,7 +348,10 @@ def test_the_commands_for_certificates_warn_while_two_cas_are_trusted(tmp_path):
     for folder in own, other:
         kapu("certs", "init", folder, "--nodes", "a")
     assert "also trusts" not in kapu("certs", "client", own, "first") + kapu("certs", "revoke", own, "first")
-    (own / "ca.crt").write_text((own / "ca.crt").read_text() + (other / "ca.crt").read_text())
+    cas = [(folder / "ca.crt").read_text().strip() for folder in (own, other)]
+    (own / "ca.crt").write_text("".join(cas))
+    assert "add a line break" in kapu("certs", "revoke", own, "first", code=2)
+    (own / "ca.crt").write_text("\n".join(cas))
     assert "also trusts" in kapu("certs", "client", own, "second")
     advice = kapu("certs", "revoke", own, "second")
     assert "also trusts" in advice and "only the first is new" in advice

@@ -21,7 +21,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
 use crate::cli::seams::random_bytes;
 use crate::clock::{Clock as _, SystemClock, millis};
-use crate::security::{FileError, Identity, Tls, read_file};
+use crate::security::{FileError, Identity, Tls, check_pem_lines, read_file};
 
 const KEY: &str = "ca.key";
 /// The list of all certificates, from which the list of the revoked ones is made.
@@ -92,12 +92,14 @@ impl Authority {
         lock.lock().map_err(at(&key_path))?;
         let key =
             KeyPair::from_pem(&read_file(&key_path)?).map_err(|_| FileError::new(&key_path, "it is not a key"))?;
+        let cas = read_file(&ca_path)?;
+        check_pem_lines(&ca_path, &cas)?;
         // While a CA is replaced, the file has both certificates.
         let has_key = |der: &CertificateDer<'_>| {
             parse_x509_certificate(der)
                 .is_ok_and(|(_, ca)| ca.public_key().subject_public_key.data == key.public_key_raw())
         };
-        let (own, others): (Vec<_>, Vec<_>) = CertificateDer::pem_slice_iter(read_file(&ca_path)?.as_bytes())
+        let (own, others): (Vec<_>, Vec<_>) = CertificateDer::pem_slice_iter(cas.as_bytes())
             .flatten()
             .partition(has_key);
         let own = own

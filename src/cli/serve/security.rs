@@ -158,7 +158,7 @@ impl Reloader {
             .and_then(|tls| tls.first_to_expire()?.expiry_warning(SystemClock.wall()));
         warn_once(expiry, &mut self.expiry_warning);
         let missing_list = self.tls.as_ref().and_then(Tls::ca_without_list).map(|ca| {
-            format!("its ca.crl lacks the list of {ca}, so it accepts revoked certificates; append the newest ca.crl of that CA")
+            format!("it lacks the list of {ca}, so it accepts revoked certificates; add the newest list of that CA to its ca.crl")
         });
         warn_once(missing_list, &mut self.list_warning);
         let is_refused = self.tls.as_ref().is_some_and(Tls::is_refused);

@@ -62,13 +62,7 @@ impl Files {
 
     /// At least one item. The error of the parser is left out, because it may quote a key.
     pub fn parse<T: PemObject>(&self, name: &str, text: &str, what: &str) -> Result<Vec<T>, FileError> {
-        // The parser would silently skip the second item.
-        if text.contains("----------BEGIN ") {
-            return Err(self.error(
-                name,
-                "a line has both END and BEGIN; add a line break before -----BEGIN",
-            ));
-        }
+        file::check_pem_lines(&self.folder.join(name), text)?;
         let items: Option<Vec<_>> = T::pem_slice_iter(text.as_bytes()).map(Result::ok).collect();
         items
             .filter(|items| !items.is_empty())

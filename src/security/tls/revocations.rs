@@ -45,8 +45,6 @@ fn compare(new: &Files, old: &Files) -> Result<(), String> {
 
 /// A trusted CA of `kapu certs` whose list is not in `ca.crl`. Unlike other CAs, these always have one.
 pub fn ca_without_list(files: &Files) -> Option<String> {
-    // The file is optional.
-    files.revoked.as_ref()?;
     let mut own_cas = subjects(files).into_iter().filter(|name| is_own_ca(name));
     own_cas.find(|name| lists(files).is_ok_and(|lists| !lists.contains_key(name)))
 }
