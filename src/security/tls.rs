@@ -55,7 +55,7 @@ impl Tls {
     /// The file with the key of the own certificate.
     pub const KEY: &str = "tls.key";
     /// The beginning of the name of a CA that `kapu certs` has created. Its revocation lists only grow.
-    pub const OWN_CA_PREFIX: &str = "kapu CA ";
+    pub const KAPU_CA_PREFIX: &str = "kapu CA ";
 
     /// Reads the files of a client. It accepts servers whose certificates have the DNS name `node_name`.
     ///
@@ -166,7 +166,7 @@ impl Tls {
     #[cfg(feature = "node")]
     #[must_use]
     pub fn ca_without_list(&self) -> Option<String> {
-        revocations::ca_without_list(&self.configs().files)
+        self.configs().ca_without_list.clone()
     }
 
     /// A client has no task that reloads its files, so it does that before it connects.

@@ -66,7 +66,7 @@ impl From<rcgen::Error> for Failure {
 impl Authority {
     pub fn create(folder: &Path) -> Result<Self, Failure> {
         // During a change of the CA, nodes find the right revocation list by this name.
-        let name = Tls::OWN_CA_PREFIX.to_owned() + &hex::encode(random_bytes::<6>()?);
+        let name = Tls::KAPU_CA_PREFIX.to_owned() + &hex::encode(random_bytes::<6>()?);
         let mut params = params_of(&name, &[], CA_VALID)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

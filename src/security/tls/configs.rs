@@ -137,6 +137,9 @@ pub struct Configs {
     pub chain: Vec<Certificate>,
     /// Why other nodes refuse that chain, if it is that of a node.
     pub refusal: Option<FileError>,
+    /// See [`Tls::ca_without_list`].
+    #[cfg(feature = "node")]
+    pub ca_without_list: Option<String>,
     own: Option<Arc<CertifiedKey>>,
     pub client: ClientConfig,
     /// `None` without an own certificate.
@@ -187,6 +190,8 @@ impl Configs {
         });
         let chain = chain.chunks(1).filter_map(|one| trust.certificate(one)).collect();
         Ok(Self {
+            #[cfg(feature = "node")]
+            ca_without_list: super::revocations::ca_without_list(&files),
             files,
             trust,
             chain,

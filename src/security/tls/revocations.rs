@@ -20,7 +20,7 @@ fn compare(new: &Files, old: &Files) -> Result<(), String> {
     for (issuer, old_list) in &lists(old)? {
         let is_trusted = new_subjects.contains(issuer);
         // An issuer that is in none of the files may be the intermediate CA of a client. `kapu certs` creates none.
-        if !is_trusted && (old_subjects.contains(issuer) || is_own_ca(issuer)) {
+        if !is_trusted && (old_subjects.contains(issuer) || is_kapu_ca(issuer)) {
             continue;
         }
         let Some(new_list) = new_lists.get(issuer).filter(|list| list.version >= old_list.version) else {
@@ -33,7 +33,7 @@ fn compare(new: &Files, old: &Files) -> Result<(), String> {
             ));
         };
         // Only the lists of `kapu certs` never shrink; other CAs remove expired certificates.
-        if is_own_ca(issuer) && !new_list.serials.is_superset(&old_list.serials) {
+        if is_kapu_ca(issuer) && !new_list.serials.is_superset(&old_list.serials) {
             return Err(format!(
                 "the list of {issuer} lacks certificates that are revoked. It was made in an old copy of the folder of the CA; use the \
                  latest copy, or repeat the missing revocations"
@@ -45,13 +45,13 @@ fn compare(new: &Files, old: &Files) -> Result<(), String> {
 
 /// A trusted CA of `kapu certs` whose list is not in `ca.crl`. Unlike other CAs, these always have one.
 pub fn ca_without_list(files: &Files) -> Option<String> {
-    let mut own_cas = subjects(files).into_iter().filter(|name| is_own_ca(name));
-    own_cas.find(|name| lists(files).is_ok_and(|lists| !lists.contains_key(name)))
+    let mut kapu_cas = subjects(files).into_iter().filter(|name| is_kapu_ca(name));
+    kapu_cas.find(|name| lists(files).is_ok_and(|lists| !lists.contains_key(name)))
 }
 
-fn is_own_ca(name: &str) -> bool {
+fn is_kapu_ca(name: &str) -> bool {
     name.strip_prefix("CN=")
-        .is_some_and(|name| name.starts_with(Tls::OWN_CA_PREFIX))
+        .is_some_and(|name| name.starts_with(Tls::KAPU_CA_PREFIX))
 }
 
 /// The names in `ca.crt`, and those of the intermediate CAs in `tls.crt`.
