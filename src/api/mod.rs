@@ -226,10 +226,8 @@ async fn unknown_path(request: axum::extract::Request) -> Response {
         return rest::wrong_path(path).into_response();
     }
     let status = etcd::not_served(path).unwrap_or_else(|| {
-        Status::unimplemented(match kahuna::advice_if_not_served(path) {
-            Some(advice) => format!("kapu does not serve {path}; {advice}"),
-            None => format!("kapu does not serve {path}"),
-        })
+        let advice = kahuna::advice_if_not_served(path).map(|advice| format!("; {advice}"));
+        Status::unimplemented(format!("kapu does not serve {path}{}", advice.unwrap_or_default()))
     });
     status.into_http()
 }

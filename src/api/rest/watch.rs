@@ -19,7 +19,7 @@ use super::extract::Params;
 use super::problem::{Kind, Problem};
 use crate::api::entrance::Entrance;
 use crate::client::proxy::STOPPING;
-use crate::client::{ClientError, Watch, WatchTarget};
+use crate::client::{ClientError, Position, Watch, WatchTarget};
 use crate::limits::{WATCH_WEIGHT_MIN, WATCHED_PARTITIONS_MAX};
 use crate::lock;
 use crate::types::{Resource, check_prefix};
@@ -117,9 +117,10 @@ pub async fn watch(
             client.watch_after(target, &position).await?
         }
     };
-    let started = only_id(&watch).event("started");
-    let further = stream::unfold(Some(watch), move |watch| {
-        next_sse(watch, prefix.clone(), entrance.clone())
+    let position = watch.position();
+    let started = only_id(&position).event("started");
+    let further = stream::unfold(Some((watch, position)), move |open| {
+        next_sse(open, prefix.clone(), entrance.clone())
     });
     let events = stream::iter([started]).chain(further).map(move |event| {
         // The watch counts until this closure is dropped.
@@ -147,29 +148,30 @@ fn too_many(weight: u32) -> Problem {
     Problem::new(Kind::Full, detail)
 }
 
-/// The next server-sent event, and the watch if it continues.
-async fn next_sse(watch: Option<Watch>, prefix: String, entrance: Entrance) -> Option<(Event, Option<Watch>)> {
-    let mut watch = watch?;
-    let sent = watch.position();
-    let result = loop {
-        tokio::select! {
+/// A watch and the last id that its client has got. `None` after the watch has failed.
+type OpenWatch = Option<(Watch, Position)>;
+
+async fn next_sse(open: OpenWatch, prefix: String, entrance: Entrance) -> Option<(Event, OpenWatch)> {
+    let (mut watch, sent) = open?;
+    loop {
+        let result = tokio::select! {
             biased;
-            () = entrance.stopped() => break Err(ClientError::NotNow(STOPPING.to_owned())),
-            result = next_visible(&mut watch, &prefix) => break result,
-            () = entrance.clock().sleep(PROGRESS_INTERVAL) => {}
-        }
-        if watch.position() != sent {
-            return Some((only_id(&watch).event("progress"), Some(watch)));
-        }
-    };
-    Some(match result {
-        Ok(seen) => (sse_with_id(&watch, LockEvent::from(seen)), Some(watch)),
-        Err(error @ ClientError::Compacted) => (
-            sse_with_id(&watch, Problem::from(error)).event("compacted"),
-            Some(watch),
-        ),
-        Err(error) => (sse_with_id(&watch, Problem::from(error)).event("failed"), None),
-    })
+            () = entrance.stopped() => Some(Err(ClientError::NotNow(STOPPING.to_owned()))),
+            result = next_visible(&mut watch, &prefix) => Some(result),
+            () = entrance.clock().sleep(PROGRESS_INTERVAL) => None,
+        };
+        let position = watch.position();
+        let event = match result {
+            None if position == sent => continue,
+            None => only_id(&position).event("progress"),
+            Some(Ok(seen)) => sse_with_id(&position, LockEvent::from(seen)),
+            Some(Err(error @ ClientError::Compacted)) => {
+                sse_with_id(&position, Problem::from(error)).event("compacted")
+            }
+            Some(Err(error)) => return Some((sse_with_id(&position, Problem::from(error)).event("failed"), None)),
+        };
+        return Some((event, Some((watch, position))));
+    }
 }
 
 async fn next_visible(watch: &mut Watch, prefix: &str) -> Result<lock::Event, ClientError> {
@@ -182,12 +184,12 @@ async fn next_visible(watch: &mut Watch, prefix: &str) -> Result<lock::Event, Cl
 }
 
 /// An `EventSource` reports only events that have data.
-fn only_id(watch: &Watch) -> Event {
-    sse_with_id(watch, serde_json::Map::new())
+fn only_id(position: &Position) -> Event {
+    sse_with_id(position, serde_json::Map::new())
 }
 
-fn sse_with_id(watch: &Watch, data: impl Serialize) -> Event {
-    let event = Event::default().id(watch.position().to_string());
+fn sse_with_id(position: &Position, data: impl Serialize) -> Event {
+    let event = Event::default().id(position.to_string());
     event.json_data(data).expect("all events are JSON")
 }
 
