@@ -5,28 +5,53 @@ import sqlite3
 
 import pytest
 
-from nodes import Cluster, kapu, poll
+from nodes import LONG_MS, TIMEOUT, Cluster, kapu, poll
 
 WARNING = "another program reads the database"
 WAL_BYTES_WITH_WARNING = 128 << 20
 
 
-def test_a_node_warns_while_a_reader_lets_its_log_grow(tmp_path):
-    """Symptom: a forgotten transaction in sqlite3 filled the disk, and the log said nothing before."""
+@pytest.fixture
+def node(tmp_path):
     # This start always fails, because the directory cannot be created.
     if "has no SQLite" in kapu("serve", "--log-engine=sqlite", "--data-dir=/dev/null/none", code=None):
         pytest.skip("it needs a kapu with the feature sqlite")
     with Cluster(tmp_path, ["--log-engine", "sqlite"], partitions=1) as cluster:
-        node, wal = cluster.nodes[0], tmp_path / "1/blobs.sqlite-wal"
+        yield cluster.nodes[0]
 
-        def size_after_load():
-            kapu("bench", "--workers=1", "--seconds=1", "--endpoints", node.address)
-            return wal.stat().st_size
 
-        with contextlib.closing(sqlite3.connect(tmp_path / "1/blobs.sqlite")) as reader:
-            reader.execute("BEGIN")
-            reader.execute("SELECT COUNT(*) FROM blobs").fetchall()
-            # Only the growth has a deadline. A busy machine needs minutes for all these writes.
-            while (before := wal.stat().st_size) < WAL_BYTES_WITH_WARNING and WARNING not in node.log.read_text():
-                poll(size_after_load, lambda size: size > before)
-            node.logs(WARNING)
+@pytest.fixture
+def reader(node, tmp_path):
+    """A transaction that an operator has left open."""
+    with contextlib.closing(sqlite3.connect(tmp_path / "1/blobs.sqlite")) as reader:
+        reader.execute("BEGIN")
+        reader.execute("SELECT COUNT(*) FROM blobs").fetchall()
+        yield reader
+
+
+def test_a_node_warns_while_a_reader_lets_its_log_grow(node, reader, tmp_path):
+    """Symptom: a forgotten transaction in sqlite3 filled the disk, and the log said nothing before."""
+    wal = tmp_path / "1/blobs.sqlite-wal"
+
+    def size_after_load():
+        kapu("bench", "--workers=1", "--seconds=1", "--endpoints", node.address)
+        return wal.stat().st_size
+
+    # Only the growth has a deadline. A busy machine needs minutes for all these writes.
+    while (before := wal.stat().st_size) < WAL_BYTES_WITH_WARNING and WARNING not in node.log.read_text():
+        poll(size_after_load, lambda size: size > before)
+    node.logs(WARNING)
+
+
+def test_a_node_does_not_start_while_a_reader_blocks_its_checkpoint(node, reader, name):
+    """Symptom: the node appended to the old log, parts of which a failed sync may have left only in memory."""
+    assert node.post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS).ok
+    node.kill()
+    node.start()
+    assert node.process.wait(TIMEOUT) != 0
+    node.logs("end the other program that has opened it")
+    node.kill()
+    reader.rollback()
+    node.start()
+    poll(node.is_ready)
+    assert node.holder(name)["owner"] == "a"

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
 
 use rusqlite::config::DbConfig;
-use rusqlite::{Connection, ErrorCode, OptionalExtension as _};
+use rusqlite::{Connection, ErrorCode, OptionalExtension as _, ffi};
 
 use super::Blobs;
 use super::sqlite_wal::WAL_FILE;
@@ -163,9 +163,8 @@ impl Blobs for SqliteBlobs {
     fn start(&self, epoch: u64) -> Result<(), StorageError> {
         let mut writer = lock(&self.writer);
         let mut store = || {
-            // Copies all blobs to the main file. After a failed sync, the system may keep parts of the log in memory
-            // that no later sync writes.
-            writer.query_row("PRAGMA wal_checkpoint(TRUNCATE)", (), |_| Ok(()))?;
+            // After a failed sync, the system may keep parts of the log in memory that no later sync writes.
+            empty_wal(&writer)?;
             let transaction = writer.transaction()?;
             transaction.execute("DELETE FROM start", ())?;
             let row = (self.storage_id.to_string(), number(epoch));
@@ -220,6 +219,15 @@ fn connect(path: &Path) -> rusqlite::Result<Connection> {
     // The `-wal` file grows while another program reads the database. This limit lets it shrink afterwards.
     connection.pragma_update(None, "journal_size_limit", number(WAL_BYTES_KEPT as u64))?;
     Ok(connection)
+}
+
+/// Moves all blobs to the main file. `SQLite` reports a reader that prevents this in a column, and not as an error.
+fn empty_wal(writer: &Connection) -> rusqlite::Result<()> {
+    let is_busy = writer.query_row("PRAGMA wal_checkpoint(TRUNCATE)", (), |row| row.get(0))?;
+    match is_busy {
+        true => Err(rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_BUSY), None)),
+        false => Ok(()),
+    }
 }
 
 /// The rows of the database at the start.
