@@ -18,8 +18,11 @@ PARTITIONS = 4
 TIMEOUT = 60
 # A lease or a wait that does not end during a test.
 LONG_MS = 600_000
-# The order is random, so that two runs on one machine rarely choose the same port.
-PORTS = itertools.cycle(random.sample(range(12000, 20000), 8000))
+# Each process of pytest-xdist has its own ports. Their order is random, so that two runs on one machine rarely choose
+# the same port.
+WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+OWN_PORTS = range(12000 + WORKER, 20000, int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", 1)))
+PORTS = itertools.cycle(random.sample(OWN_PORTS, len(OWN_PORTS)))
 
 
 def poll(read, accept=bool):
