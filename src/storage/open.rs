@@ -125,10 +125,13 @@ impl Opened {
 
 /// The names of the data files. This includes those of all log engines; a directory has those of only one.
 pub fn file_names() -> impl Iterator<Item = &'static str> {
-    let engines = LogEngine::ALL.map(LogEngine::file);
-    [LOG_FILE, STATE_FILE, WAL_FILE, RECEIPT_FILE]
-        .into_iter()
-        .chain(engines)
+    [LOG_FILE, STATE_FILE].into_iter().chain(engine_files())
+}
+
+/// The names of the files of all log engines.
+fn engine_files() -> impl Iterator<Item = &'static str> {
+    let main_files = LogEngine::ALL.map(LogEngine::file);
+    main_files.into_iter().chain([WAL_FILE, RECEIPT_FILE])
 }
 
 /// Opens the data directory of `env`, or creates it, and starts the tasks that write.

@@ -57,3 +57,15 @@ def test_after_a_crash_only_a_recovery_accepts_damage_at_the_end(node, tmp_path,
     restart(node)
     restart(node)
     assert node.holder("first")["owner"] == "a"
+
+
+def test_a_directory_with_only_a_receipt_is_not_new(tmp_path):
+    """Symptom: after `rm *.redb`, the node founded a new cluster, and its tokens began again."""
+    with Cluster(tmp_path, ["--log-engine", "redb"], partitions=1) as cluster:
+        node = cluster.nodes[0]
+        node.kill()
+        for file in (tmp_path / "1").glob("*.redb"):
+            file.unlink()
+        node.start()
+        assert node.process.wait(TIMEOUT) == 78
+        node.logs("blobs.last was written before")

@@ -1,7 +1,6 @@
 //! Compares the files of a data directory with each other.
 
-use super::Purpose;
-use crate::config::LogEngine;
+use super::{Purpose, engine_files};
 use crate::env::Env;
 use crate::raft::DurableLog;
 use crate::storage::blobs::Blobs;
@@ -19,9 +18,8 @@ pub(super) fn check_no_engine(env: &Env, meta: &Meta<'_>) -> Result<(), StorageE
     let Some(directory) = env.disk.directory() else {
         return Ok(());
     };
-    let mut engines = LogEngine::ALL.into_iter();
-    match engines.find(|engine| directory.join(engine.file()).exists()) {
-        Some(engine) => Err(lost_log(meta.database, engine)),
+    match engine_files().find(|file| directory.join(file).exists()) {
+        Some(file) => Err(lost_log(meta.database, file)),
         None => Ok(()),
     }
 }

@@ -89,7 +89,7 @@ impl LogFile {
             Err(error) => matches!(error, StorageError::Corrupt { .. } | StorageError::Mismatch { .. }),
         };
         if is_new && was_written {
-            return Err(lost_log(database, engine));
+            return Err(lost_log(database, engine.file()));
         }
         let blobs = blobs?;
         match first {
@@ -376,9 +376,8 @@ impl LogFile {
 }
 
 /// The error if the blobs exist, but the database does not know of them.
-pub(in crate::storage) fn lost_log(database: &NamedDatabase, engine: LogEngine) -> StorageError {
-    let name = engine.file();
-    database.corrupt(format!("it was missing or empty, but {name} was written before"))
+pub(in crate::storage) fn lost_log(database: &NamedDatabase, other_file: &str) -> StorageError {
+    database.corrupt(format!("it was missing or empty, but {other_file} was written before"))
 }
 
 /// Reads a blob.
