@@ -24,7 +24,10 @@ impl FileError {
 
 /// Refuses two items of PEM on one line. The parser would silently skip the second one.
 pub fn check_pem_lines(path: &Path, text: &str) -> Result<(), FileError> {
-    match text.contains("----------BEGIN ") {
+    match text
+        .lines()
+        .any(|line| line.contains("-----END ") && line.contains("-----BEGIN "))
+    {
         true => Err(FileError::new(
             path,
             "a line has both END and BEGIN; add a line break before -----BEGIN",

@@ -349,8 +349,9 @@ def test_the_commands_for_certificates_warn_while_two_cas_are_trusted(tmp_path):
         kapu("certs", "init", folder, "--nodes", "a")
     assert "also trusts" not in kapu("certs", "client", own, "first") + kapu("certs", "revoke", own, "first")
     cas = [(folder / "ca.crt").read_text().strip() for folder in (own, other)]
-    (own / "ca.crt").write_text("".join(cas))
-    assert "add a line break" in kapu("certs", "revoke", own, "first", code=2)
+    for separator in "", " ":
+        (own / "ca.crt").write_text(separator.join(cas))
+        assert "add a line break" in kapu("certs", "revoke", own, "first", code=2)
     (own / "ca.crt").write_text("\n".join(cas))
     assert "also trusts" in kapu("certs", "client", own, "second")
     advice = kapu("certs", "revoke", own, "second")
