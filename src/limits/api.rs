@@ -51,7 +51,7 @@ pub const PIPELINE_NOTICES_MAX: usize = 256;
 /// `forward` bypass it. It applies separately to waiters, watches, renewals and other requests. Above it, they are
 /// refused as overloaded.
 pub const FORWARDED_REQUESTS_MAX: usize = 80 * 1024;
-/// The maximum number of requests that wait for a lock in the pipeline of another node. All its clients share it.
+/// The same as [`PIPELINE_WAITERS_MAX`], for the pipeline of another node. All its clients share it.
 pub const PEER_PIPELINE_WAITERS_MAX: usize = FORWARDED_REQUESTS_MAX;
 /// The maximum number of requests without a reply that a node has forwarded to one leader. Further ones wait at the
 /// node. The rest of the leader's pipeline is left for renewals. `client/grpc/window.rs` says which requests count.
@@ -76,8 +76,7 @@ pub const PROXY_TASKS_REVOCATIONS_UNTIL: usize = PROXY_TASKS_MAX / 4;
 /// does not work for them, because they outlive it. At the limit, they send one request at a time.
 pub const CANCELLED_REVOCATION_REQUESTS_MAX: usize = 8 * 1024;
 /// The maximum number of waiting requests of all REST watches at one node. A watch has one in each partition that it
-/// watches. Above it, a new watch is refused. The pipeline to a leader takes as many; if other watches also use it,
-/// some are retried.
+/// watches. Above it, a new watch is refused.
 pub const WATCHED_PARTITIONS_MAX: usize = PIPELINE_WAITERS_MAX;
 /// A REST watch counts as at least this many requests. Otherwise the open watches at one node could take all
 /// [`WATCHERS_MAX_DEFAULT`](super::WATCHERS_MAX_DEFAULT) places of a partition. Closed ones still can: each keeps its

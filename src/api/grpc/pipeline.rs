@@ -91,11 +91,10 @@ enum Kind {
 struct Open {
     /// At most [`limits::PIPELINE_REQUESTS_MAX`].
     in_flight: usize,
-    /// Above `waiting_max`, requests that wait for a lock are refused.
     waiting: usize,
-    waiting_max: usize,
-    /// Above [`limits::PIPELINE_WAITERS_MAX`], requests that wait for events are refused.
     watching: usize,
+    /// The limit of `waiting`, and separately of `watching`. Above it, such requests are refused.
+    waiting_max: usize,
 }
 
 impl Open {
@@ -103,23 +102,20 @@ impl Open {
         Self {
             in_flight: 0,
             waiting: 0,
+            watching: 0,
             waiting_max: match is_peer {
                 true => limits::PEER_PIPELINE_WAITERS_MAX,
                 false => limits::PIPELINE_WAITERS_MAX,
             },
-            watching: 0,
         }
     }
 
     /// Counts a request until its reply was yielded.
     fn add(&mut self, request: &pb::PipelineRequest) -> (Kind, Result<(), RequestError>) {
-        let (kind, limit, what) = match request.operation {
-            Some(Operation::Lock(_)) => (Kind::Waiting, self.waiting_max, "the number of waiters in one pipeline"),
-            Some(Operation::Watch(_)) => (
-                Kind::Watching,
-                limits::PIPELINE_WAITERS_MAX,
-                "the number of watches in one pipeline",
-            ),
+        let limit = self.waiting_max;
+        let (kind, what) = match request.operation {
+            Some(Operation::Lock(_)) => (Kind::Waiting, "the number of waiters in one pipeline"),
+            Some(Operation::Watch(_)) => (Kind::Watching, "the number of watches in one pipeline"),
             _ => {
                 self.in_flight += 1;
                 return (Kind::InFlight, Ok(()));
@@ -363,17 +359,20 @@ mod tests {
     use super::*;
 
     /// Symptom: the waiters of one client filled the pipeline to the leader. The other clients of that node could not
-    /// even take free locks.
+    /// even take free locks. Its `Observe` streams did the same, and the streams of others ended.
     #[test]
-    fn a_peer_may_send_all_waiters_that_it_has_accepted() {
-        let waiter = pb::PipelineRequest {
-            operation: Some(Operation::Lock(pb::LockRequest::default())),
-            ..Default::default()
-        };
-        let accepted = [false, true].map(|is_peer| {
-            let mut open = Open::new(is_peer);
-            std::iter::from_fn(|| open.add(&waiter).1.ok()).count()
-        });
-        assert_eq!(accepted, [limits::PIPELINE_WAITERS_MAX, limits::FORWARDED_REQUESTS_MAX]);
+    fn a_peer_may_send_all_waiters_and_watches_that_it_has_accepted() {
+        let (lock, watch) = (pb::LockRequest::default(), pb::WatchRequest::default());
+        for operation in [Operation::Lock(lock), Operation::Watch(watch)] {
+            let request = pb::PipelineRequest {
+                operation: Some(operation),
+                ..Default::default()
+            };
+            let accepted = [false, true].map(|is_peer| {
+                let mut open = Open::new(is_peer);
+                std::iter::from_fn(|| open.add(&request).1.ok()).count()
+            });
+            assert_eq!(accepted, [limits::PIPELINE_WAITERS_MAX, limits::FORWARDED_REQUESTS_MAX]);
+        }
     }
 }
