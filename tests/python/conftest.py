@@ -21,7 +21,7 @@ def pytest_configure(config):
     config.add_cleanup(generated.cleanup)
     inputs = [f"-I{ROOT}/proto", f"-I{ROOT}/tests/python", "kahuna.proto"]
     inputs += [f"kapu/v1/{name}.proto" for name in ("lock", "cluster", "map")]
-    inputs += ["etcd/lease.proto", "etcd/lock.proto"]
+    inputs += [f"etcd/{name}.proto" for name in ("election", "kv", "lease", "lock")]
     outputs = [f"--python_out={generated.name}", f"--grpc_python_out={generated.name}"]
     assert protoc.main(["protoc", *inputs, *outputs]) == 0
     sys.path.insert(0, generated.name)

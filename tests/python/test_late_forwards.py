@@ -7,6 +7,8 @@ import threading
 
 import grpc
 import pytest
+from etcd import election_pb2_grpc, lease_pb2, lease_pb2_grpc
+from etcd.election_pb2 import CampaignRequest, LeaderRequest, ProclaimRequest
 from kapu.v1.lock_pb2 import LockRequest, PipelineReply, PipelineRequest
 
 from nodes import LONG_MS, TIMEOUT, Cluster, free_address, poll
@@ -14,10 +16,14 @@ from secure import SecureCluster
 
 
 class Relay:
-    """Passes connections on to `target`. The first one that sends `marker` is silent until `release`."""
+    """Passes connections on to `target`. The first one that sends `marker` is silent until `release`.
+
+    With `disconnects`, its caller sees the end of the connection at once.
+    """
 
     def __init__(self, address, target):
-        self.marker, self.release = None, threading.Event()
+        self.marker, self.release, self.disconnects = None, threading.Event(), False
+        self.has_released = threading.Event()
         self.listener = socket.create_server(("127.0.0.1", int(address.split(":")[1])))
         threading.Thread(target=self.accept, args=[tuple(target.split(":"))], daemon=True).start()
 
@@ -36,6 +42,8 @@ class Relay:
             while data := self.receive(source, is_silent):
                 sink.sendall(data)
             sink.shutdown(socket.SHUT_RDWR)
+        if is_silent.is_set():
+            self.has_released.set()
 
     def receive(self, source, is_silent):
         """The end of the connection waits, too."""
@@ -43,6 +51,8 @@ class Relay:
         if (marker := self.marker) and marker in data:
             self.marker = None
             is_silent.set()
+            if self.disconnects:
+                source.shutdown(socket.SHUT_RDWR)
         if is_silent.is_set():
             self.release.wait()
         return data
@@ -105,6 +115,24 @@ def test_a_late_unlock_with_a_token_still_frees_the_lock(relayed, name):
     give_up_on(follower, "/v1/unlock", resource=name, owner="a", fencing_token=token)
     relay.release.set()
     poll(lambda: leader.holder(name) is None)
+
+
+def test_a_late_copy_of_a_proclaim_does_not_undo_the_next_one(relayed, name):
+    """Symptom: both calls succeeded, and then the election had the older value again."""
+    follower, leader, relay = relayed
+    with follower.channel() as channel:
+        lease = lease_pb2_grpc.LeaseStub(channel).LeaseGrant(lease_pb2.LeaseGrantRequest(TTL=600), timeout=TIMEOUT).ID
+        election = election_pb2_grpc.ElectionStub(channel)
+        key = election.Campaign(CampaignRequest(name=name.encode(), lease=lease), timeout=TIMEOUT).leader
+        relay.marker, relay.disconnects = b"older value", True
+        for value in b"older value", b"newer value":
+            election.Proclaim(ProclaimRequest(leader=key, value=value), timeout=TIMEOUT)
+        assert relay.marker is None
+        relay.release.set()
+        assert relay.has_released.wait(TIMEOUT)
+        # The read must not pass the late copy.
+        leader.post("/v1/lock", resource="other", owner="a", ttl_ms=LONG_MS)
+        assert election.Leader(LeaderRequest(name=name.encode()), timeout=TIMEOUT).kv.value == b"newer value"
 
 
 def test_a_node_replaces_a_silent_connection_to_the_leader_within_a_short_lease(relayed, name):

@@ -55,7 +55,7 @@ impl pb::election_server::Election for EtcdApi {
         let key = Key::decode(&leader.unwrap_or_default().key)?;
         let is_set = etcd
             .proxy
-            .set_info(key.lease, key.resource, key.token, info_of(&value)?);
+            .proclaim(key.lease, key.resource, key.token, info_of(&value)?);
         if !is_set.await.map_err(status_of)? {
             return Err(Status::unknown("election: not leader"));
         }

@@ -37,12 +37,15 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::Semaphore;
 
-use super::Proxy;
+use super::{Proxy, stopped};
 use crate::client::{ClientError, List};
 use crate::limits;
 use crate::lock::{Acquire, Command, HoldId, Holder, ListRange, Listed, Outcome, Request};
 use crate::types::{AcquisitionId, FencingToken, Info, LeaseId, Owner, PartitionId, Resource, check_ttl};
 use records::{Home, decode_link};
+
+/// A forwarded request with a short timeout can arrive a little after it; see `client/grpc/stream_time.rs`.
+const EXPIRY_MARGIN: Duration = Duration::from_millis(200);
 
 /// A lease that has not ended.
 #[derive(Clone, Copy, Debug)]
@@ -263,21 +266,34 @@ impl Proxy {
     }
 
     /// Replaces the information of one hold of a lease. Returns false if the hold has ended.
-    pub async fn set_info(
+    ///
+    /// If an attempt was lost, this returns only after that attempt has expired. It could undo the next call.
+    pub async fn proclaim(
         &self,
         id: LeaseId,
         resource: Resource,
-        fencing_token: FencingToken,
+        token: FencingToken,
         info: Info,
     ) -> Result<bool, ClientError> {
-        let owner = self.lock_owner(id, resource.partition(self.partitions));
-        let command = Command::SetInfo {
+        let request = Request::Command(self.set_info(id, resource, token, info));
+        let (client, timeout) = (&self.client, self.client.timeout());
+        let expired = client.now() + timeout + EXPIRY_MARGIN;
+        let answer = client.perform(&request, timeout).await?;
+        let is_set = matches!(answer.outcome, Outcome::Extended { .. });
+        if is_set && answer.in_doubt {
+            let expiry = client.env().clock.sleep(expired.saturating_sub(client.now()));
+            self.stop.run_until_cancelled(expiry).await.ok_or_else(stopped)?;
+        }
+        Ok(is_set)
+    }
+
+    fn set_info(&self, id: LeaseId, resource: Resource, fencing_token: FencingToken, info: Info) -> Command {
+        Command::SetInfo {
+            owner: self.lock_owner(id, resource.partition(self.partitions)),
             resource,
-            owner,
             fencing_token,
             info,
-        };
-        Ok(matches!(self.command(command).await?, Outcome::Extended { .. }))
+        }
     }
 
     /// All leases. Stops at `count_max + 1`.

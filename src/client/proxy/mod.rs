@@ -13,7 +13,7 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use super::Client;
+use super::{Client, ClientError};
 use crate::limits;
 use crate::types::Identity;
 pub use leases::LeaseStatus;
@@ -21,6 +21,13 @@ pub use observe::{Holders, Observed};
 
 /// The message for a call that a stopping node ends or refuses.
 pub const STOPPING: &str = "this node is stopping; repeat the call at another node";
+
+/// The error for a call that the stop of the node has interrupted.
+fn stopped() -> ClientError {
+    ClientError::Unknown {
+        last: STOPPING.to_owned(),
+    }
+}
 
 /// Waits in lines and keeps leases for other clients. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{Proxy, STOPPING};
+use super::{Proxy, STOPPING, stopped};
 use crate::client::ClientError;
 use crate::error::Overloaded;
 use crate::limits;
@@ -114,7 +114,7 @@ impl Proxy {
         // An early return gives up the place.
         let result = tokio::select! {
             biased;
-            () = self.stop.cancelled() => Err(ClientError::Unknown { last: STOPPING.to_owned() }),
+            () = self.stop.cancelled() => Err(stopped()),
             // After a stall of this node, `waiting` has a timeout error. So the end of the wait comes first.
             () = self.client.env().clock.sleep(time) => {
                 self.client.request(Request::Command(wanted.leave())).await?;

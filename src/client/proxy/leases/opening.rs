@@ -5,9 +5,9 @@ use tokio::sync::oneshot;
 use super::records::{decode_link, encode_link};
 use super::{LeaseStatus, Session, granted, valid_ttl};
 use crate::client::ClientError;
-use crate::client::proxy::{Proxy, STOPPING};
+use crate::client::proxy::{Proxy, stopped};
 use crate::limits;
-use crate::lock::{Acquire, Command, HoldId};
+use crate::lock::{Acquire, Command, HoldId, Outcome};
 use crate::types::{AcquisitionId, FencingToken, LeaseId, PartitionId, Resource};
 
 /// The ttl of a session that has no link yet. A revocation cannot find such a session, so it must expire soon. Until
@@ -41,10 +41,7 @@ impl Proxy {
             let _ = sender.send(result);
         };
         self.client.env().spawn.spawn("open a session", Box::pin(task));
-        let stopped = |_| ClientError::Unknown {
-            last: STOPPING.to_owned(),
-        };
-        receiver.await.map_err(stopped)?
+        receiver.await.map_err(|_| stopped())?
     }
 
     /// Concurrent calls send the same requests, so each of them can complete the work of another one.
@@ -72,7 +69,10 @@ impl Proxy {
         match self.linked_token(&link).await? {
             // If the link names another session, that one has ended, and the lease with it.
             Some(token) => Ok(token == session.token),
-            None => self.set_info(id, link, link_token, encode_link(session.token)).await,
+            None => {
+                let make_ready = self.set_info(id, link, link_token, encode_link(session.token));
+                Ok(matches!(self.command(make_ready).await?, Outcome::Extended { .. }))
+            }
         }
     }
 
