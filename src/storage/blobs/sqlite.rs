@@ -1,14 +1,13 @@
 //! The log engine `sqlite`: the recent group commits are rows of an `SQLite` database, as users of Kommander know it.
 //!
-//! Each blob is one transaction in the write-ahead log of `SQLite`, with one sync; the receipt adds a second one.
-//! `SQLite` copies that log to its main file between two writes and not during one. A failed sync is final: nothing is
+//! Each blob is one transaction in the write-ahead log (WAL) of `SQLite`, with one sync; the receipt adds a second one.
+//! `SQLite` copies the WAL to its main file between two writes and not during one. A failed sync is final: nothing is
 //! written after it, not even when the file is closed. `SQLite` opens its files itself, so this engine needs a
-//! directory in the file system. [`super::sqlite_wal`] checks the log before `SQLite` reads it.
+//! directory in the file system. [`super::sqlite_wal`] checks the WAL before `SQLite` reads it.
 
 use std::ops::Range;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OptionalExtension as _, ffi};
@@ -21,11 +20,11 @@ use crate::storage::named_file::NamedFile;
 use crate::storage::{StorageError, advice, lock};
 use crate::types::StorageId;
 
-/// The log of `SQLite` is copied to the main file when it has grown by this number of bytes.
+/// The WAL is copied to the main file when it has grown by this number of bytes.
 const CHECKPOINT_BYTES: usize = 4 * 1024 * 1024;
-/// The `-wal` file shrinks to this size when the log begins again. It does that after a checkpoint, if nobody reads.
+/// The `-wal` file shrinks to this size when the WAL begins again. It does that after a checkpoint, if nobody reads.
 const WAL_BYTES_KEPT: usize = 4 * CHECKPOINT_BYTES;
-/// Above this size of the log, the node warns. Its own reads are too short to let the log grow so far.
+/// Above this size of the WAL, the node warns. Its own reads are too short to let it grow so far.
 const WAL_BYTES_WARNING: usize = 8 * CHECKPOINT_BYTES;
 /// A transaction writes whole pages: those of the blob, and the path to it in the tree.
 const PAGE: usize = 4096;
@@ -41,21 +40,21 @@ pub struct SqliteBlobs {
     file: String,
     storage_id: StorageId,
     last_epoch: u64,
-    writer: Mutex<Connection>,
+    writer: Mutex<Writer>,
     /// Reads do not wait for a write.
     reader: Mutex<Connection>,
-    state: Mutex<State>,
-    /// Whether the log was above [`WAL_BYTES_WARNING`] at the last checkpoint.
-    is_too_long: AtomicBool,
+    seqs: Mutex<Range<u64>>,
 }
 
-#[derive(Clone, Debug)]
-struct State {
+#[derive(Debug)]
+struct Writer {
+    connection: Connection,
     /// The first row that may still exist.
     stored_from: u64,
-    seqs: Range<u64>,
     /// The bytes that were written since the last checkpoint.
-    logged: usize,
+    wal_bytes: usize,
+    /// Whether the WAL was above [`WAL_BYTES_WARNING`] at the last checkpoint.
+    was_too_long: bool,
 }
 
 impl SqliteBlobs {
@@ -73,7 +72,7 @@ impl SqliteBlobs {
         };
         let path = directory.join(name);
         let has_wal = NamedFile::open(disk, WAL_FILE)?.len()? > 0;
-        // SQLite would create a new database with a new log. That log would damage the right file when it is put back.
+        // SQLite would create a new database with a new WAL. That WAL would damage the right file when it is put back.
         let is_missing = |error: std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
         if (has_wal || !is_new) && path.metadata().map_or_else(is_missing, |file| file.len() == 0) {
             let reason = "it is missing or empty, but it was written before".to_owned();
@@ -99,55 +98,50 @@ impl SqliteBlobs {
             file: format!("{file} (or its -wal file)"),
             storage_id,
             last_epoch: last_epoch.unsigned_abs(),
-            writer: Mutex::new(writer),
-            reader: Mutex::new(reader),
-            state: Mutex::new(State {
+            writer: Mutex::new(Writer {
+                connection: writer,
                 stored_from: 0,
-                seqs,
-                logged: 0,
+                wal_bytes: 0,
+                was_too_long: false,
             }),
-            is_too_long: AtomicBool::new(false),
+            reader: Mutex::new(reader),
+            seqs: Mutex::new(seqs),
         })
     }
+}
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+impl Writer {
+    /// Adds the blob `seq`, and deletes the rows below `first`.
+    fn write(&mut self, seq: u64, blob: &[u8], first: u64) -> rusqlite::Result<()> {
+        if self.wal_bytes > CHECKPOINT_BYTES {
+            self.checkpoint()?;
+        }
+        let transaction = self.connection.transaction()?;
+        if self.stored_from < first {
+            transaction.execute("DELETE FROM blobs WHERE seq < ?1", [signed(first)])?;
+        }
+        transaction
+            .prepare_cached("INSERT INTO blobs (seq, bytes) VALUES (?1, ?2)")?
+            .execute((signed(seq), blob))?;
+        transaction.commit()?;
+        self.stored_from = first;
+        self.wal_bytes += (blob.len().div_ceil(PAGE) + PATH_PAGES) * PAGE;
+        Ok(())
     }
 
-    /// Copies the log to the main file, as far as no reader needs it.
-    fn checkpoint(&self, writer: &Connection) -> rusqlite::Result<()> {
-        let pages: i64 = writer.query_row("PRAGMA wal_checkpoint(PASSIVE)", (), |row| row.get(1))?;
-        let is_too_long = pages > number((WAL_BYTES_WARNING / PAGE) as u64);
-        if !self.is_too_long.swap(is_too_long, Relaxed) && is_too_long {
+    /// Copies the WAL to the main file, as far as no reader needs it.
+    fn checkpoint(&mut self) -> rusqlite::Result<()> {
+        let pages: i64 = self
+            .connection
+            .query_row("PRAGMA wal_checkpoint(PASSIVE)", (), |row| row.get(1))?;
+        let is_too_long = pages > signed((WAL_BYTES_WARNING / PAGE) as u64);
+        if is_too_long && !self.was_too_long {
             tracing::warn!(
                 "{WAL_FILE} grows, and may fill the disk. Probably another program reads the database, for example sqlite3; end that program"
             );
         }
+        (self.wal_bytes, self.was_too_long) = (0, is_too_long);
         Ok(())
-    }
-
-    fn write(
-        &self,
-        seq: u64,
-        blob: &[u8],
-        State {
-            stored_from,
-            seqs,
-            logged,
-        }: &State,
-    ) -> rusqlite::Result<()> {
-        let mut writer = lock(&self.writer);
-        if *logged > CHECKPOINT_BYTES {
-            self.checkpoint(&writer)?;
-        }
-        let transaction = writer.transaction()?;
-        if *stored_from < seqs.start {
-            transaction.execute("DELETE FROM blobs WHERE seq < ?1", [number(seqs.start)])?;
-        }
-        transaction
-            .prepare_cached("INSERT INTO blobs (seq, bytes) VALUES (?1, ?2)")?
-            .execute((number(seq), blob))?;
-        transaction.commit()
     }
 }
 
@@ -161,13 +155,13 @@ impl Blobs for SqliteBlobs {
     }
 
     fn start(&self, epoch: u64) -> Result<(), StorageError> {
-        let mut writer = lock(&self.writer);
+        let writer = &mut lock(&self.writer).connection;
         let mut store = || {
-            // After a failed sync, the system may keep parts of the log in memory that no later sync writes.
-            empty_wal(&writer)?;
+            // After a failed sync, the system may keep parts of the WAL in memory that no later sync writes.
+            empty_wal(writer)?;
             let transaction = writer.transaction()?;
             transaction.execute("DELETE FROM start", ())?;
-            let row = (self.storage_id.to_string(), number(epoch));
+            let row = (self.storage_id.to_string(), signed(epoch));
             transaction.execute("INSERT INTO start (storage_id, epoch) VALUES (?1, ?2)", row)?;
             transaction.commit()
         };
@@ -175,23 +169,15 @@ impl Blobs for SqliteBlobs {
     }
 
     fn seqs(&self) -> Range<u64> {
-        self.state().seqs.clone()
+        lock(&self.seqs).clone()
     }
 
     fn append(&self, seq: u64, blob: &[u8]) -> Result<(), StorageError> {
-        let before = self.state().clone();
-        assert_eq!(seq, before.seqs.end, "blobs have consecutive numbers");
-        let written = self.write(seq, blob, &before);
+        let seqs = self.seqs();
+        assert_eq!(seq, seqs.end, "blobs have consecutive numbers");
+        let written = lock(&self.writer).write(seq, blob, seqs.start);
         written.map_err(|error| from_sqlite(&self.file, &error))?;
-        let mut state = self.state();
-        state.stored_from = before.seqs.start;
-        state.seqs.end = seq + 1;
-        let before = if before.logged > CHECKPOINT_BYTES {
-            0
-        } else {
-            before.logged
-        };
-        state.logged = before + (blob.len().div_ceil(PAGE) + PATH_PAGES) * PAGE;
+        lock(&self.seqs).end = seq + 1;
         Ok(())
     }
 
@@ -199,14 +185,14 @@ impl Blobs for SqliteBlobs {
         let reader = lock(&self.reader);
         let blob = reader
             .prepare_cached("SELECT bytes FROM blobs WHERE seq = ?1")
-            .and_then(|mut select| select.query_row([number(seq)], |row| row.get(0)).optional());
+            .and_then(|mut select| select.query_row([signed(seq)], |row| row.get(0)).optional());
         blob.map_err(|error| from_sqlite(&self.file, &error))
     }
 
     fn remove_below(&self, seq: u64) {
-        let mut state = self.state();
-        assert!(state.seqs.contains(&seq), "the first remaining blob exists");
-        state.seqs.start = seq;
+        let mut seqs = lock(&self.seqs);
+        assert!(seqs.contains(&seq), "the first remaining blob exists");
+        seqs.start = seq;
     }
 }
 
@@ -217,7 +203,7 @@ fn connect(path: &Path) -> rusqlite::Result<Connection> {
     connection.pragma_update(None, "synchronous", "FULL")?;
     connection.pragma_update(None, "wal_autocheckpoint", 0)?;
     // The `-wal` file grows while another program reads the database. This limit lets it shrink afterwards.
-    connection.pragma_update(None, "journal_size_limit", number(WAL_BYTES_KEPT as u64))?;
+    connection.pragma_update(None, "journal_size_limit", signed(WAL_BYTES_KEPT as u64))?;
     Ok(connection)
 }
 
@@ -245,7 +231,7 @@ fn scan(connection: &Connection, first: u64) -> rusqlite::Result<Found> {
         Ok((row.get(0)?, row.get(1)?))
     });
     let blobs = "SELECT COUNT(*), MAX(seq) FROM blobs WHERE seq >= ?1";
-    let (count, last) = connection.query_row(blobs, [number(first)], |row| {
+    let (count, last) = connection.query_row(blobs, [signed(first)], |row| {
         Ok((row.get::<_, i64>(0)?, row.get::<_, Option<i64>>(1)?))
     })?;
     let end = last.map_or(first, |last| last.unsigned_abs() + 1);
@@ -257,8 +243,8 @@ fn scan(connection: &Connection, first: u64) -> rusqlite::Result<Found> {
 }
 
 /// `SQLite` has only signed numbers.
-fn number(value: u64) -> i64 {
-    i64::try_from(value).expect("sequence numbers grow by one, from one")
+fn signed(value: u64) -> i64 {
+    i64::try_from(value).expect("all stored numbers are far below 2^63")
 }
 
 fn from_sqlite(file: &str, error: &rusqlite::Error) -> StorageError {

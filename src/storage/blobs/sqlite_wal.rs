@@ -1,8 +1,8 @@
 //! Finds damage in the write-ahead log of `SQLite`, its `-wal` file.
 //!
 //! `SQLite` drops a damaged frame and all frames after it, without an error. It reports the number of valid frames only
-//! with a checkpoint, which changes the database. A start that is refused must change nothing, so this reads the file
-//! itself. The format: <https://www.sqlite.org/fileformat2.html#the_write_ahead_log>.
+//! with a checkpoint, which would destroy the evidence of the damage. So this module reads the file itself. It creates
+//! an empty one if none exists. The format: <https://www.sqlite.org/fileformat2.html#the_write_ahead_log>.
 
 use std::ops::Range;
 
