@@ -304,8 +304,8 @@ impl Entrance {
         }
     }
 
-    /// Ends a wait of the sender, without a check of its permission and without metrics. A client that has lost the
-    /// permission would otherwise stay in line, and get the lock.
+    /// Gives up a place of the sender in a line, or closes a session of its lease outside the home partition. Checks no
+    /// permission and records no metrics. A client that has lost the permission would otherwise get the lock.
     async fn withdraw(&self, request: Request, timeout: Duration) -> Result<Outcome, RequestError> {
         let request = request.with_identity(&self.identity());
         self.port.backend.request(request, timeout, None).await

@@ -92,14 +92,14 @@ impl Locker for LockerApi {
         &self,
         requests: Request<Streaming<pb::BatchClientLockRequest>>,
     ) -> Result<Response<Self::BatchClientLockRequestsStream>, Status> {
-        let (entrance, mut batch_entrance) = (Entrance::of(&requests), Entrance::of(&requests));
-        batch_entrance.leader_wait_permits = Some(Semaphore::new(limits::BATCH_LEADER_WAITS_MAX).into());
-        let answer = move |request| answer_in_batch(batch_entrance.clone(), request).map(Ok);
-        let connection = entrance.connection.clone();
+        let mut entrance = Entrance::of(&requests);
+        // Without this limit, requests for one partition without a leader could fill the stream.
+        entrance.leader_wait_permits = Some(Semaphore::new(limits::BATCH_LEADER_WAITS_MAX).into());
+        let (connection, task) = (entrance.connection.clone(), entrance.stream_task());
         // At a stop, read no further requests, but answer those in progress: they may have taken locks.
         let requests = entrance.until_stop(requests.into_inner());
-        let answers = answer_each(entrance.stream_task(), connection, requests, answer);
-        Ok(Response::new(Box::pin(answers)))
+        let answer = move |request| answer_in_batch(entrance.clone(), request).map(Ok);
+        Ok(Response::new(Box::pin(answer_each(task, connection, requests, answer))))
     }
 }
 

@@ -1,7 +1,7 @@
 //! The protocol of Kahuna, a lock server for .NET, over gRPC and over REST.
 //!
-//! Each call is one request. Its error is a type of response. Only a call that is refused or cannot be read, and the
-//! end of a batch, have a status of the transport.
+//! Each call is one request. A failed request gets a normal response, whose field `type` names the error. Only a call
+//! that is refused or cannot be read, and the end of a batch, have a status of the transport.
 
 mod grpc;
 mod rest;
