@@ -39,7 +39,7 @@ impl Setup {
         let proxy = proxy_with(stop.clone(), 0, client, 1);
         let own = proxy.clone();
         let lease = executor
-            .block_on(async move { own.grant(600_000, |_| true).await })
+            .block_on(async move { own.create_lease(600_000, |_| true).await })
             .unwrap();
         cluster.lock().faults.request_lost = 100;
         let (world, healed) = (executor.world.clone(), cluster.clone());
@@ -162,7 +162,7 @@ fn a_slow_grant_needs_one_attempt() {
     let proxy = proxy_of(client, 1);
     let grant = || {
         let proxy = proxy.clone();
-        async move { proxy.grant(600_000, |_| true).await }
+        async move { proxy.create_lease(600_000, |_| true).await }
     };
     // The client finds the cluster and its leader.
     executor.block_on(grant()).unwrap();
@@ -174,7 +174,7 @@ fn a_slow_grant_needs_one_attempt() {
 }
 
 async fn lease_with_many_locks(proxy: &Proxy) -> LeaseId {
-    let lease = proxy.grant(600_000, |home| home.0 == 0).await.unwrap();
+    let lease = proxy.create_lease(600_000, |home| home.0 == 0).await.unwrap();
     for number in 0..100 {
         let resource = Resource::new(&format!("{lease}/{number}")).unwrap();
         proxy.lock(lease, resource, Info::default()).await.unwrap().unwrap();

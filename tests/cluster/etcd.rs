@@ -352,7 +352,7 @@ async fn a_call_that_is_cancelled_at_any_step_leaves_no_half_open_session() {
     let elsewhere = names.find(|name| name.partition(partitions) == PartitionId(1)).unwrap();
     for polls in 1..=12 {
         let id = LeaseId(polls * u64::from(partitions));
-        proxy.grant_as(id, 600_000).await.unwrap();
+        proxy.create_lease_with_id(id, 600_000).await.unwrap();
         advance(Box::pin(proxy.lock(id, elsewhere.clone(), Info::default())), polls).await;
         drop(tasks.acquire().await);
         let link = own.holder(&format!(".session/0/lease/{id}/1")).await.unwrap();
@@ -377,7 +377,7 @@ async fn a_call_needs_no_place_until_its_partition_has_accepted_the_session() {
     let mut names = NAMES.into_iter().map(name);
     let elsewhere = names.find(|name| name.partition(partitions) == PartitionId(1)).unwrap();
     let id = LeaseId(partitions.into());
-    proxy.grant_as(id, 600_000).await.unwrap();
+    proxy.create_lease_with_id(id, 600_000).await.unwrap();
     must_lock(&own, &name(&format!(".session/1/lease/{id}")), &owner("other"), HELD).await;
     let error = proxy.lock(id, elsewhere, Info::default()).await.unwrap_err();
     assert!(error.to_string().contains("an earlier lease"), "{error}");
@@ -394,7 +394,7 @@ async fn a_keep_alive_that_a_revocation_overtakes_at_any_step_leaves_no_session(
     // The node that opens the session is still at work, or it has failed and the session has expired.
     for (has_session, polls_after) in [(true, 1), (true, u64::MAX), (false, u64::MAX)] {
         for (polls, id) in (1..=12).zip(&mut ids) {
-            proxy.grant_as(id, 600_000).await.unwrap();
+            proxy.create_lease_with_id(id, 600_000).await.unwrap();
             let (home, session) = (format!(".session/0/lease/{id}"), format!(".session/1/lease/{id}"));
             must_lock(&own, &name(&format!("{home}/1")), &owner(&home), HELD).await;
             if has_session {
@@ -423,7 +423,7 @@ async fn a_partition_without_a_leader_takes_only_a_part_of_the_places() {
     let kept = limits::PROXY_TASKS_MAX - limits::PROXY_TASKS_CHECK_FROM;
     let (proxy, tasks) = proxy_with_tasks(&cluster, &own, kept + 2);
     let id = LeaseId(name("a").partition(partitions).0.into());
-    proxy.grant_as(id, 600_000).await.unwrap();
+    proxy.create_lease_with_id(id, 600_000).await.unwrap();
     cluster.kill(NodeId(1));
     for _ in 0..5 {
         advance(Box::pin(proxy.lock(id, name("a"), Info::default())), 1).await;

@@ -63,7 +63,7 @@ async fn use_lease(actor: &mut Actor, proxy: &Proxy) {
     let steps = [(); LOCKS].map(|()| (actor.rng.random_range(0..NAMES), actor.draw_ms(0..=20)));
     actor.pass(ttl / 4).await;
     let renewed_ms = now_ms(actor).into();
-    let Ok(id) = proxy.grant(millis(ttl), |_| true).await else {
+    let Ok(id) = proxy.create_lease(millis(ttl), |_| true).await else {
         return;
     };
     let (lease, mut holds) = (

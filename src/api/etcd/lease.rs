@@ -59,7 +59,7 @@ impl Etcd {
     }
 
     async fn leases(&self) -> Result<pb::LeaseLeasesResponse, Status> {
-        let leases = self.proxy.leases(ETCD_LIST_ITEMS_MAX).await.map_err(status_of)?;
+        let leases = self.proxy.list_leases(ETCD_LIST_ITEMS_MAX).await.map_err(status_of)?;
         let status = |LeaseId(id)| pb::LeaseStatus { id: id.cast_signed() };
         Ok(pb::LeaseLeasesResponse {
             header: self.header(None),
@@ -81,11 +81,13 @@ impl pb::lease_server::Lease for EtcdApi {
         let (proxy, ttl_ms) = (&etcd.proxy, ttl.cast_unsigned() * 1000);
         let id = match request.get_ref().id {
             0 => {
-                let id = proxy.grant(ttl_ms, |home| etcd.entrance.knows_leader(home)).await;
+                let id = proxy
+                    .create_lease(ttl_ms, |home| etcd.entrance.knows_leader(home))
+                    .await;
                 id.map_err(status_of)?.0.cast_signed()
             }
             id => {
-                let is_new = proxy.grant_as(LeaseId(id.cast_unsigned()), ttl_ms).await;
+                let is_new = proxy.create_lease_with_id(LeaseId(id.cast_unsigned()), ttl_ms).await;
                 if !is_new.map_err(status_of)? {
                     return Err(Status::failed_precondition("etcdserver: lease already exists"));
                 }

@@ -28,7 +28,7 @@ impl Etcd {
             0 => {
                 // In the partition of the lock, the lease depends on no other leader, and needs no second session.
                 let partition = resource.partition(self.entrance.partitions());
-                let lease = proxy.grant(TTL_MS_DEFAULT, |home| home == partition).await;
+                let lease = proxy.create_lease(TTL_MS_DEFAULT, |home| home == partition).await;
                 lease.map_err(status_of)?
             }
             id => LeaseId(id.cast_unsigned()),

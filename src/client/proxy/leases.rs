@@ -12,8 +12,9 @@
 //!
 //! **A lock lasts at least as long as the last successful keep-alive of its lease has promised.** A keep-alive first
 //! renews the home session, then reads the links, and succeeds only if it has renewed all their sessions. A new session
-//! is first linked, and then renewed to what is left of the home session. So a concurrent keep-alive finds the link, or
-//! the new session gets its time. Only then is the link ready, and only a session with a ready link takes locks.
+//! is first linked, and then renewed to what is left of the home session. So either a concurrent keep-alive finds the
+//! link, or it has already renewed the home session, and the new session copies that time. Only then is the link ready,
+//! and only a session with a ready link takes locks.
 //!
 //! A session whose link is not ready may have missed a keep-alive, if the node that opened it has failed. It has had
 //! no locks, so the next keep-alive renews it, or creates it again. If a limit refuses that, the keep-alive still
@@ -27,6 +28,7 @@
 mod closing;
 mod opening;
 mod records;
+mod renewing;
 #[cfg(test)]
 mod tests;
 
@@ -55,7 +57,13 @@ pub struct LeaseStatus {
     /// The time that is left.
     pub expires_in_ms: u64,
     home: Session,
-    is_closing: bool,
+}
+
+/// What the home session says about its lease.
+struct Lease {
+    home: Session,
+    state: Home,
+    expires_in_ms: u64,
 }
 
 /// One session of a lease. The token distinguishes it from earlier ones with the same name.
@@ -66,7 +74,8 @@ struct Session {
 }
 
 impl Session {
-    /// The acquisition of all other sessions of the lease, if this is its home session.
+    /// The other sessions of a lease use the token of its home session as their acquisition id. So a request for an
+    /// old lease cannot change a new lease with the same id.
     const fn acquisition(self) -> AcquisitionId {
         AcquisitionId(self.token.0)
     }
@@ -83,7 +92,11 @@ struct Links {
 impl Proxy {
     /// Creates a lease with a random id, which is positive as a signed number. Its home is a partition that
     /// `is_preferred` accepts, if there is one.
-    pub async fn grant(&self, ttl_ms: u64, is_preferred: impl Fn(PartitionId) -> bool) -> Result<LeaseId, ClientError> {
+    pub async fn create_lease(
+        &self,
+        ttl_ms: u64,
+        is_preferred: impl Fn(PartitionId) -> bool,
+    ) -> Result<LeaseId, ClientError> {
         loop {
             // Consecutive ids cover all partitions. With 62 random bits, they fit into an `i64`. Zero means "no id".
             let first = (self.client.new_acquisition().0 >> 2) + 1;
@@ -101,13 +114,13 @@ impl Proxy {
     }
 
     /// Creates a lease with this id. Returns false if it exists.
-    pub async fn grant_as(&self, id: LeaseId, ttl_ms: u64) -> Result<bool, ClientError> {
+    pub async fn create_lease_with_id(&self, id: LeaseId, ttl_ms: u64) -> Result<bool, ClientError> {
         let outcome = self.client.request(self.home_request(id, ttl_ms)?).await?;
         Ok(granted(&outcome)?.is_some())
     }
 
     fn home_request(&self, id: LeaseId, ttl_ms: u64) -> Result<Request, ClientError> {
-        let (session, acquisition) = (self.session(id, self.home(id)), self.client.new_acquisition());
+        let (session, acquisition) = (self.session_name(id, self.home(id)), self.client.new_acquisition());
         let wanted = Acquire::new(
             session,
             id.session_owner(self.home(id)),
@@ -121,39 +134,43 @@ impl Proxy {
     /// The lease with this id, if it exists. After a keep-alive that has failed, its sessions have different times
     /// left. The shortest one counts. A lease whose revocation has begun has no time left.
     pub async fn time_to_live(&self, id: LeaseId) -> Result<Option<LeaseStatus>, ClientError> {
-        let Some(mut lease) = self.lease(id).await? else {
+        let Some(lease) = self.read_lease(id).await? else {
             return Ok(None);
         };
-        if lease.is_closing {
-            lease.expires_in_ms = 0;
-            return Ok(Some(lease));
-        }
+        let status = |ttl_ms, expires_in_ms| LeaseStatus {
+            ttl_ms,
+            expires_in_ms,
+            home: lease.home,
+        };
+        let Home::Open { ttl_ms } = lease.state else {
+            return Ok(Some(status(lease.expires_in_ms, 0)));
+        };
         let Some(links) = self.links(id, lease.home).await? else {
             return Ok(None);
         };
         let time_left = |other: Session| async move {
-            let holder = self.client.holder(self.session(id, other.partition).as_str()).await?;
+            let holder = self
+                .client
+                .holder(self.session_name(id, other.partition).as_str())
+                .await?;
             let holder = holder.filter(|holder| holder.fencing_token == other.token);
             Ok(holder.map_or(0, |holder| holder.expires_in_ms))
         };
         // A read must not take the permits that keep-alives need.
         let times = try_send_each(self.client.list_permits(), links.ready, time_left).await?;
-        lease.expires_in_ms = times.into_iter().fold(lease.expires_in_ms, u64::min);
-        Ok(Some(lease))
+        let shortest = times.into_iter().fold(lease.expires_in_ms, u64::min);
+        Ok(Some(status(ttl_ms, shortest)))
     }
 
-    /// The lease as its home session describes it.
-    async fn lease(&self, id: LeaseId) -> Result<Option<LeaseStatus>, ClientError> {
+    async fn read_lease(&self, id: LeaseId) -> Result<Option<Lease>, ClientError> {
         let partition = self.home(id);
-        let holder = self.client.active_holder(self.session(id, partition).as_str()).await?;
+        let holder = self
+            .client
+            .active_holder(self.session_name(id, partition).as_str())
+            .await?;
         Ok(holder.and_then(|holder| {
-            let (ttl_ms, is_closing) = match Home::decode(&holder.info)? {
-                Home::Open { ttl_ms } => (ttl_ms, false),
-                Home::Closing => (holder.expires_in_ms, true),
-            };
-            Some(LeaseStatus {
-                ttl_ms,
-                is_closing,
+            Some(Lease {
+                state: Home::decode(&holder.info)?,
                 expires_in_ms: holder.expires_in_ms,
                 home: Session {
                     partition,
@@ -163,53 +180,15 @@ impl Proxy {
         }))
     }
 
-    /// Renews a lease with all its locks, and returns its ttl in milliseconds. `None` if it has ended.
-    pub async fn keep_alive(&self, id: LeaseId) -> Result<Option<u64>, ClientError> {
-        let Some(lease @ LeaseStatus { ttl_ms, home, .. }) = self.lease(id).await? else {
-            return Ok(None);
-        };
-        if lease.is_closing {
-            return self.close_all(id, home).await.map(|()| None);
-        }
-        if !self.renew(id, home, ttl_ms).await? {
-            return Ok(None);
-        }
-        let mut links = self.links(id, home).await?;
-        let mut refusal = None;
-        if let Some(Links { unready, .. }) = links.take_if(|links| !links.unready.is_empty()) {
-            let renew = |other| self.renew_unready(id, home, other, ttl_ms);
-            match try_send_each(&self.permits.lease_requests, unready, renew).await {
-                Ok(renewed) if renewed.contains(&false) => return self.close_all(id, home).await.map(|()| None),
-                Ok(_) => {}
-                // The limit may last longer than the lease, whose locks must not end while its client tries again.
-                Err(full @ ClientError::Full(_)) => refusal = Some(full),
-                Err(error) => return Err(error),
-            }
-            // One of them may have become ready meanwhile, with a session that has ended since.
-            links = self.links(id, home).await?;
-        }
-        let Some(Links { ready, .. }) = links else {
-            return Ok(None);
-        };
-        let renewed = try_send_each(&self.permits.lease_requests, ready, |other| {
-            self.renew(id, other, ttl_ms)
-        })
-        .await?;
-        if renewed.contains(&false) {
-            return self.close_all(id, home).await.map(|()| None);
-        }
-        refusal.map_or(Ok(Some(ttl_ms)), Err)
-    }
-
     /// Waits in line until the lease holds the lock, and returns the token. `None` if the lease has ended. If this
     /// fails or is dropped, the lease leaves the line, and frees the lock unless another call has returned it.
     /// But a node that is cut off may not learn in time that its client has cancelled the call.
     pub async fn lock(&self, id: LeaseId, resource: Resource, info: Info) -> Result<Option<FencingToken>, ClientError> {
         let partition = resource.partition(self.partitions);
-        if partition != self.home(id) && !self.open(id, partition).await? {
+        if partition != self.home(id) && !self.open_session(id, partition).await? {
             return Ok(None);
         }
-        self.check_leader_if_crowded(&self.session(id, partition)).await?;
+        self.check_leader_if_crowded(&self.session_name(id, partition)).await?;
         let (owner, acquisition) = (self.lock_owner(id, partition), self.client.new_acquisition());
         // The lease of the session replaces the ttl.
         let wanted = Acquire::new(resource.clone(), owner.clone(), limits::TTL_MS_MAX, acquisition);
@@ -297,7 +276,7 @@ impl Proxy {
     }
 
     /// All leases. Stops at `count_max + 1`.
-    pub async fn leases(&self, count_max: usize) -> Result<Vec<LeaseId>, ClientError> {
+    pub async fn list_leases(&self, count_max: usize) -> Result<Vec<LeaseId>, ClientError> {
         let partitions = (0..self.partitions).map(PartitionId);
         let prefixes = partitions
             .map(|partition| (partition, self.sessions_prefix(partition)))
@@ -338,7 +317,7 @@ impl Proxy {
             return Ok(Some(links));
         }
         let select = |link: Listed| Some((link.resource.linked_partition()?, decode_link(&link.holder.info)));
-        let prefixes = vec![(home.partition, self.session(id, home.partition).links_prefix())];
+        let prefixes = vec![(home.partition, self.session_name(id, home.partition).links_prefix())];
         for (partition, token) in self.scan(prefixes, select, self.partitions as usize).await? {
             match token {
                 Some(token) => links.ready.push(Session { partition, token }),
@@ -346,33 +325,10 @@ impl Proxy {
             }
         }
         let is_complete = self
-            .lease(id)
+            .read_lease(id)
             .await?
             .is_some_and(|lease| lease.home.token == home.token);
         Ok(is_complete.then_some(links))
-    }
-
-    /// Returns false if the session has ended.
-    async fn renew(&self, id: LeaseId, session: Session, ttl_ms: u64) -> Result<bool, ClientError> {
-        self.extend(id, session.partition, HoldId::Token(session.token), ttl_ms)
-            .await
-    }
-
-    async fn extend(
-        &self,
-        id: LeaseId,
-        partition: PartitionId,
-        hold: HoldId,
-        ttl_ms: u64,
-    ) -> Result<bool, ClientError> {
-        let extend = Command::Extend {
-            resource: self.session(id, partition),
-            owner: id.session_owner(partition),
-            ttl_ms: valid_ttl(ttl_ms),
-            hold,
-            is_final: false,
-        };
-        Ok(matches!(self.command(extend).await?, Outcome::Extended { .. }))
     }
 
     /// The selected holds of some partitions, each with its prefix. Stops at `count_max + 1`.
@@ -407,13 +363,13 @@ impl Proxy {
     }
 
     /// The name of the session of a lease in a partition.
-    fn session(&self, id: LeaseId, partition: PartitionId) -> Resource {
+    fn session_name(&self, id: LeaseId, partition: PartitionId) -> Resource {
         Resource::new(&format!("{}{id}", self.sessions_prefix(partition))).expect("the name is short")
     }
 
     /// The owner of its locks in a partition.
     fn lock_owner(&self, id: LeaseId, partition: PartitionId) -> Owner {
-        Owner::new(self.session(id, partition).as_str().as_bytes()).expect("the name is short")
+        Owner::new(self.session_name(id, partition).as_str().as_bytes()).expect("the name is short")
     }
 
     fn sessions_prefix(&self, partition: PartitionId) -> String {

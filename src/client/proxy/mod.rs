@@ -6,18 +6,16 @@
 
 mod leases;
 mod observe;
+mod permits;
 mod waiting;
 
-use std::sync::Arc;
-
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::{Client, ClientError};
-use crate::limits;
 use crate::types::Identity;
 pub use leases::LeaseStatus;
 pub use observe::{Holders, Observed};
+pub use permits::ProxyPermits;
 
 /// The message for a call that a stopping node ends or refuses.
 pub const STOPPING: &str = "this node is stopping; repeat the call at another node";
@@ -38,27 +36,6 @@ pub struct Proxy {
     identity: Identity,
     permits: ProxyPermits,
     stop: CancellationToken,
-}
-
-/// The limits that a proxy shares with others. The default shares none.
-#[derive(Clone, Debug)]
-pub struct ProxyPermits {
-    /// For a node: [`limits::PROXY_TASKS_MAX`]. A stopping node waits for all of them.
-    pub tasks: Arc<Semaphore>,
-    /// For a node: [`limits::CANCELLED_REVOCATION_REQUESTS_MAX`].
-    pub cancelled_revocation_requests: Arc<Semaphore>,
-    /// For a connection: [`limits::CONNECTION_LEASE_REQUESTS_MAX`].
-    pub lease_requests: Arc<Semaphore>,
-}
-
-impl Default for ProxyPermits {
-    fn default() -> Self {
-        Self {
-            tasks: Semaphore::new(limits::PROXY_TASKS_MAX).into(),
-            cancelled_revocation_requests: Semaphore::new(limits::CANCELLED_REVOCATION_REQUESTS_MAX).into(),
-            lease_requests: Semaphore::new(limits::CONNECTION_LEASE_REQUESTS_MAX).into(),
-        }
-    }
 }
 
 impl Proxy {

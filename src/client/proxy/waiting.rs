@@ -1,13 +1,11 @@
 //! Keeps the place of another client in a line, and gives it up when that client has gone.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{Proxy, STOPPING, stopped};
+use super::{Proxy, stopped};
 use crate::client::ClientError;
-use crate::error::Overloaded;
 use crate::limits;
 use crate::lock::{Acquire, Command, Outcome, Request};
 use crate::types::{FencingToken, Resource};
@@ -32,7 +30,7 @@ const _: () = assert!(2 * limits::PEER_PING_INTERVAL.as_secs() + ATTEMPT_MAX.as_
 pub(super) struct Place {
     proxy: Proxy,
     give_up: Option<(Command, OwnedSemaphorePermit)>,
-    lease: Duration,
+    retry_for: Duration,
 }
 
 impl Place {
@@ -46,7 +44,7 @@ impl Place {
     /// the hold still exists. A node that stops checks at once, because it waits for all tasks.
     pub fn undo_late_request(mut self, resource: Resource, token: FencingToken) {
         // Dropping the task must not end the hold.
-        let (proxy, give_up, lease) = (self.proxy.clone(), self.give_up.take(), self.lease);
+        let (proxy, give_up, retry_for) = (self.proxy.clone(), self.give_up.take(), self.retry_for);
         let later = async move {
             for attempt in 0..GIVE_UP_MAX.as_secs() / LATE_MAX.as_secs() {
                 let pause = proxy.client.env().clock.sleep(LATE_MAX);
@@ -60,7 +58,13 @@ impl Place {
                 match proxy.client.holder(resource.as_str()).await {
                     Ok(Some(holder)) if holder.fencing_token == token => return,
                     // Dropping a place sends its command.
-                    Ok(_) => return drop(Self { proxy, give_up, lease }),
+                    Ok(_) => {
+                        return drop(Self {
+                            proxy,
+                            give_up,
+                            retry_for,
+                        });
+                    }
                     Err(_) => {}
                 }
             }
@@ -78,16 +82,14 @@ impl Drop for Place {
                 let (command, _permit) = &give_up;
                 command.clone()
             };
-            self.proxy
-                .client
-                .finish_in_background(command, self.lease.min(GIVE_UP_MAX));
+            self.proxy.client.finish_in_background(command, self.retry_for);
         }
     }
 }
 
 impl Proxy {
-    /// Waits in the line until `wanted` has the lock, or until `time` is over. After that it does not wait any more. It
-    /// may hold the lock with a part of its lease: the caller finds that out by sending `wanted`, which also sets the
+    /// Waits in the line until `wanted` has the lock, or until `time` is over. With `Ok`, `wanted` has left the line,
+    /// and may hold the lock with a shorter lease. The caller then sends `wanted` again, to get the result and the
     /// whole lease.
     ///
     /// # Errors
@@ -129,46 +131,13 @@ impl Proxy {
         result
     }
 
-    /// If many tasks run, reads `name`, which fails if its partition has no leader. The call then takes no
-    /// place. A cancelled call would keep its place until that partition replies.
-    pub(super) async fn check_leader_if_crowded(&self, name: &Resource) -> Result<(), ClientError> {
-        if self.tasks_running() >= limits::PROXY_TASKS_CHECK_FROM {
-            self.client.holder(name.as_str()).await?;
-        }
-        Ok(())
-    }
-
-    /// `None` if the node is stopping, or if too many tasks run.
-    pub(super) fn revocation_permit(&self) -> Option<OwnedSemaphorePermit> {
-        let permit = self.task_permit().ok()?;
-        // The count includes `permit`.
-        (self.tasks_running() <= limits::PROXY_TASKS_REVOCATIONS_UNTIL).then_some(permit)
-    }
-
-    fn tasks_running(&self) -> usize {
-        limits::PROXY_TASKS_MAX.saturating_sub(self.permits.tasks.available_permits())
-    }
-
-    /// Counts a place that ends by itself after `lease`.
-    pub(super) fn place(&self, give_up: Command, lease: Duration) -> Result<Place, ClientError> {
+    /// Takes a task permit. Dropping the result sends `give_up`, and repeats it for `retry_for` if that fails.
+    pub(super) fn place(&self, give_up: Command, retry_for: Duration) -> Result<Place, ClientError> {
         Ok(Place {
             proxy: self.clone(),
             give_up: Some((give_up, self.task_permit()?)),
-            lease,
+            retry_for: retry_for.min(GIVE_UP_MAX),
         })
-    }
-
-    /// Counts towards the limit of tasks, until the result is dropped.
-    pub(super) fn task_permit(&self) -> Result<OwnedSemaphorePermit, ClientError> {
-        let full = |_| {
-            // A node that stops takes all permits.
-            if self.stop.is_cancelled() {
-                return ClientError::NotNow(STOPPING.to_owned());
-            }
-            let (what, limit) = ("the number of clients that wait at this node", limits::PROXY_TASKS_MAX);
-            ClientError::NotNow(Overloaded { what, limit }.to_string())
-        };
-        Arc::clone(&self.permits.tasks).try_acquire_owned().map_err(full)
     }
 
     /// Repeats the request until it has the lock, or its session has ended. Fails if there is no leader for the timeout

@@ -56,14 +56,14 @@ impl Proxy {
     pub async fn revoke(&self, id: LeaseId) -> Result<bool, ClientError> {
         // After a recovery, the lease counts as missing, and its id stays in use. If this freed the id, the old links
         // would end the next lease with that id.
-        let Some(lease) = self.lease(id).await? else {
+        let Some(lease) = self.read_lease(id).await? else {
             return Ok(false);
         };
         let revocation = Revocation {
             proxy: self,
             id,
             home: lease.home,
-            // A revocation frees locks, so no limit may refuse it.
+            // At the limit, this is `None`: the revocation still runs, but ends if its call is cancelled.
             permit: self.revocation_permit(),
         };
         let result = self.close_all(id, lease.home).await;
@@ -75,7 +75,7 @@ impl Proxy {
     pub(super) async fn close_all(&self, id: LeaseId, home: Session) -> Result<(), ClientError> {
         if self.partitions > 1 {
             let mark = Command::SetInfo {
-                resource: self.session(id, home.partition),
+                resource: self.session_name(id, home.partition),
                 owner: id.session_owner(home.partition),
                 fencing_token: home.token,
                 info: Home::Closing.encode(),
@@ -89,7 +89,7 @@ impl Proxy {
             self.close_other(id, home, other)
         })
         .await?;
-        self.close(id, home.partition, HoldId::Token(home.token)).await
+        self.close_session(id, home.partition, HoldId::Token(home.token)).await
     }
 
     pub(super) async fn close_other(
@@ -98,11 +98,12 @@ impl Proxy {
         home: Session,
         partition: PartitionId,
     ) -> Result<(), ClientError> {
-        self.close(id, partition, HoldId::Acquisition(home.acquisition())).await
+        self.close_session(id, partition, HoldId::Acquisition(home.acquisition()))
+            .await
     }
 
-    async fn close(&self, id: LeaseId, partition: PartitionId, hold: HoldId) -> Result<(), ClientError> {
-        let (resource, owner) = (self.session(id, partition), id.session_owner(partition));
+    async fn close_session(&self, id: LeaseId, partition: PartitionId, hold: HoldId) -> Result<(), ClientError> {
+        let (resource, owner) = (self.session_name(id, partition), id.session_owner(partition));
         self.command(Command::Unlock { resource, owner, hold }).await.map(drop)
     }
 }

@@ -2,12 +2,12 @@
 
 use tokio::sync::oneshot;
 
-use super::records::{decode_link, encode_link};
-use super::{LeaseStatus, Session, granted, valid_ttl};
+use super::records::{Home, decode_link, encode_link};
+use super::{Lease, Session, granted, valid_ttl};
 use crate::client::ClientError;
 use crate::client::proxy::{Proxy, stopped};
 use crate::limits;
-use crate::lock::{Acquire, Command, HoldId, Outcome};
+use crate::lock::{Acquire, Command, Outcome};
 use crate::types::{AcquisitionId, FencingToken, LeaseId, PartitionId, Resource};
 
 /// The ttl of a session that has no link yet. A revocation cannot find such a session, so it must expire soon. Until
@@ -16,19 +16,19 @@ const UNLINKED_TTL_MS: u64 = 1_000;
 
 impl Proxy {
     /// Makes sure that the lease has a session with a ready link in `partition`. Returns false if the lease has ended.
-    pub(super) async fn open(&self, id: LeaseId, partition: PartitionId) -> Result<bool, ClientError> {
+    pub(super) async fn open_session(&self, id: LeaseId, partition: PartitionId) -> Result<bool, ClientError> {
         let link = Resource::new(&format!(
             "{}{partition}",
-            self.session(id, self.home(id)).links_prefix()
+            self.session_name(id, self.home(id)).links_prefix()
         ))?;
         if self.linked_token(&link).await?.is_some() {
             return Ok(true);
         }
-        let Some(LeaseStatus { home, .. }) = self.lease(id).await? else {
+        let Some(Lease { home, .. }) = self.read_lease(id).await? else {
             return Ok(false);
         };
         // The session is created before its link. A link to a full partition would make each keep-alive fail.
-        self.create(id, home, partition, UNLINKED_TTL_MS).await?;
+        self.create_session(id, home, partition, UNLINKED_TTL_MS).await?;
         // The other steps must not end with their caller. They could leave a session that no revocation finds, or a
         // link whose session the next keep-alive must create. So they run in a task, which counts as a waiter. Both
         // partitions have just replied, so few of these tasks wait for a leader.
@@ -62,7 +62,7 @@ impl Proxy {
             self.close_other(id, home, partition).await?;
             return Ok(false);
         };
-        let session = self.create(id, home, partition, left_ms).await?;
+        let session = self.create_session(id, home, partition, left_ms).await?;
         if self.close_if_lease_ended(id, home, partition).await? {
             return Ok(false);
         }
@@ -76,30 +76,8 @@ impl Proxy {
         }
     }
 
-    /// Renews the session of a link that is not ready, or creates it again. Returns false if the lease has ended.
-    pub(super) async fn renew_unready(
-        &self,
-        id: LeaseId,
-        home: Session,
-        partition: PartitionId,
-        ttl_ms: u64,
-    ) -> Result<bool, ClientError> {
-        // Clients often cancel a keep-alive and then revoke the lease. So `extend` comes first: unlike `create`, it
-        // cannot bring back a session that the revocation has closed.
-        let hold = HoldId::Acquisition(home.acquisition());
-        let exists = self.extend(id, partition, hold, ttl_ms).await?;
-        if self.close_if_lease_ended(id, home, partition).await? {
-            return Ok(false);
-        }
-        if exists {
-            return Ok(true);
-        }
-        self.create(id, home, partition, ttl_ms).await?;
-        Ok(!self.close_if_lease_ended(id, home, partition).await?)
-    }
-
     /// Creates the session of a lease in another partition than its home, or renews the one that exists.
-    async fn create(
+    pub(super) async fn create_session(
         &self,
         id: LeaseId,
         home: Session,
@@ -108,7 +86,7 @@ impl Proxy {
     ) -> Result<Session, ClientError> {
         let (ttl_ms, acquisition) = (valid_ttl(ttl_ms), home.acquisition());
         let wanted = Acquire::new(
-            self.session(id, partition),
+            self.session_name(id, partition),
             id.session_owner(partition),
             ttl_ms,
             acquisition,
@@ -123,14 +101,14 @@ impl Proxy {
 
     /// Closes the session in `partition` and returns true, if the lease has ended or is being revoked. The revocation
     /// may have missed the link, or may have passed this partition already.
-    async fn close_if_lease_ended(
+    pub(super) async fn close_if_lease_ended(
         &self,
         id: LeaseId,
         home: Session,
         partition: PartitionId,
     ) -> Result<bool, ClientError> {
-        let is_open = |now: LeaseStatus| now.home.token == home.token && !now.is_closing;
-        if self.lease(id).await?.is_some_and(is_open) {
+        let is_open = |now: Lease| now.home.token == home.token && now.state != Home::Closing;
+        if self.read_lease(id).await?.is_some_and(is_open) {
             return Ok(false);
         }
         self.close_other(id, home, partition).await.map(|()| true)
