@@ -171,13 +171,16 @@ impl Authenticator for AccessList {
         let unknown = |text: &str| Denied::Unauthenticated(text.to_owned());
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(token) = &evidence.token {
-            return known
-                .find(token)
-                .ok_or_else(|| unknown("the token is not in the access file of the node"));
+            let reason = match token.secret() {
+                "" => "the header Authorization has no token; send `Bearer TOKEN`, or the token as the password",
+                _ => "the token is not in the access file of the node",
+            };
+            return known.find(token).ok_or_else(|| unknown(reason));
         }
         let certificate = evidence.certificate.as_ref();
-        let certificate =
-            certificate.ok_or_else(|| unknown("the node requires a client certificate or a bearer token"))?;
+        let certificate = certificate.ok_or_else(|| {
+            unknown("the node requires a client certificate, or the header `Authorization: Bearer TOKEN`")
+        })?;
         let name = certificate.common_name().unwrap_or_default();
         if certificate.is_node() {
             // A new node asks for its admission at this port.

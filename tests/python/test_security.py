@@ -480,3 +480,12 @@ def test_only_a_folder_with_a_ca_gets_the_advice_to_add_certificates(tmp_path):
     (tmp_path / "ca" / "ca.key").unlink()  # It may be kept in a safer place.
     assert "kapu certs node" in kapu("certs", "init", tmp_path / "ca", "--nodes", "a", code=2)
     assert f"such as {tmp_path}/certs" in kapu("certs", "init", tmp_path, "--nodes", "a", code=2)
+
+
+def test_credentials_in_a_wrong_form_get_advice(secure):
+    """Symptom: a valid token without `Bearer` was "not in the access file"."""
+    node, user = secure.nodes[0], secure.with_token("formless")
+    for wrong in {"headers": {"authorization": user.token}}, {"headers": {}, "auth": (user.token, "")}:
+        reply = node.send("GET", "/v1/status", **user.options | wrong)
+        assert reply.status_code == 401 and "send `Bearer TOKEN`" in reply.text
+    assert "give the folder" in User(secure.certs / "ca.crt").run(node, "status", code=2)

@@ -201,7 +201,7 @@ impl From<Outcome> for Problem {
             ),
             Outcome::InvalidOwner => Self::new(
                 Kind::OtherHolder,
-                "another owner or a later hold has the lock, or its lock delay runs; if you held it, you have lost it. GET /v1/locks shows all holders and their tokens",
+                "another owner, another identity or a later hold has the lock, or its lock delay runs; if you held it, you have lost it. GET /v1/locks shows all holders and their tokens",
             ),
             outcome => ClientError::unexpected(&outcome).into(),
         }

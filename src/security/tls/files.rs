@@ -24,6 +24,12 @@ pub struct Files {
 
 impl Files {
     pub fn read(folder: &Path) -> Result<Self, FileError> {
+        if folder.is_file() {
+            return Err(FileError::new(
+                folder,
+                "it is a file; give the folder that contains ca.crt",
+            ));
+        }
         let read = |name| file::read(&folder.join(name));
         let exists = |name| folder.join(name).symlink_metadata().is_ok();
         Ok(Self {
