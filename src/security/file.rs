@@ -22,15 +22,13 @@ impl FileError {
     }
 }
 
-/// Refuses two items of PEM on one line. The parser would silently skip the second one.
+/// Refuses an item of PEM that does not begin its line. The parser would silently skip it.
 pub fn check_pem_lines(path: &Path, text: &str) -> Result<(), FileError> {
-    match text
-        .lines()
-        .any(|line| line.contains("-----END ") && line.contains("-----BEGIN "))
-    {
+    let begins_late = |line: &str| line.rfind("-----BEGIN ").is_some_and(|at| at > 0);
+    match text.split(['\n', '\r']).any(begins_late) {
         true => Err(FileError::new(
             path,
-            "a line has both END and BEGIN; add a line break before -----BEGIN",
+            "-----BEGIN does not begin its line; add a line break before it",
         )),
         false => Ok(()),
     }

@@ -349,8 +349,8 @@ def test_the_commands_for_certificates_warn_while_two_cas_are_trusted(tmp_path):
         kapu("certs", "init", folder, "--nodes", "a")
     assert "also trusts" not in kapu("certs", "client", own, "first") + kapu("certs", "revoke", own, "first")
     cas = [(folder / "ca.crt").read_text().strip() for folder in (own, other)]
-    for separator in "", " ":
-        (own / "ca.crt").write_text(separator.join(cas))
+    for separator in "", " ", "\n ", "\n\N{BYTE ORDER MARK}":
+        (own / "ca.crt").write_bytes(separator.join(cas).encode())
         assert "add a line break" in kapu("certs", "revoke", own, "first", code=2)
     (own / "ca.crt").write_text("\n".join(cas))
     assert "also trusts" in kapu("certs", "client", own, "second")
