@@ -18,12 +18,13 @@ from secure import SecureCluster
 class Relay:
     """Passes connections on to `target`. The first one that sends `marker` is silent until `release`.
 
-    With `disconnects`, its caller sees the end of the connection at once.
+    With `disconnects`, its caller sees the end of the connection at once, and the target does not. `has_reacted` is
+    set when the target has then replied, or has closed the connection.
     """
 
     def __init__(self, address, target):
         self.marker, self.release, self.disconnects = None, threading.Event(), False
-        self.has_released = threading.Event()
+        self.has_reacted = threading.Event()
         self.listener = socket.create_server(("127.0.0.1", int(address.split(":")[1])))
         threading.Thread(target=self.accept, args=[tuple(target.split(":"))], daemon=True).start()
 
@@ -41,9 +42,12 @@ class Relay:
             sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := self.receive(source, is_silent):
                 sink.sendall(data)
+                if self.disconnects and is_silent.is_set():
+                    # A node may drop requests that arrive together with the end of their connection.
+                    self.has_reacted.wait()
             sink.shutdown(socket.SHUT_RDWR)
         if is_silent.is_set():
-            self.has_released.set()
+            self.has_reacted.set()
 
     def receive(self, source, is_silent):
         """The end of the connection waits, too."""
@@ -129,7 +133,7 @@ def test_a_late_copy_of_a_proclaim_does_not_undo_the_next_one(relayed, name):
             election.Proclaim(ProclaimRequest(leader=key, value=value), timeout=TIMEOUT)
         assert relay.marker is None
         relay.release.set()
-        assert relay.has_released.wait(TIMEOUT)
+        assert relay.has_reacted.wait(TIMEOUT)
         # The read must not pass the late copy.
         leader.post("/v1/lock", resource="other", owner="a", ttl_ms=LONG_MS)
         assert election.Leader(LeaderRequest(name=name.encode()), timeout=TIMEOUT).kv.value == b"newer value"
