@@ -246,7 +246,7 @@ impl Proxy {
 
     /// Replaces the information of one hold of a lease. Returns false if the hold has ended.
     ///
-    /// If an attempt was lost, this returns only after that attempt has expired. It could undo the next call.
+    /// A lost attempt could arrive late, and undo the next call. So this returns only after it has expired.
     pub async fn proclaim(
         &self,
         id: LeaseId,
