@@ -2,7 +2,6 @@
 
 #![expect(clippy::unwrap_used, reason = "the helpers are part of the tests")]
 
-#[path = "etcd/election.rs"]
 mod election;
 
 use std::pin::Pin;

@@ -12,7 +12,7 @@ use kapu::limits;
 use kapu::node::{MemoryNetwork, Node, NodeFailure, StartError};
 use kapu::types::{NodeId, PartitionId, Resource};
 
-use crate::bench_top::{Cluster, Journal, P, TOO_LARGE, eventually, status, text};
+use crate::harness::{Cluster, Journal, P, TOO_LARGE, eventually, status, text};
 
 #[tokio::test]
 async fn what_is_replicated_is_read_back_and_survives_the_nodes() {

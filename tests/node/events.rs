@@ -8,7 +8,7 @@ use kapu::limits;
 use kapu::node::{Events, Lagged, NodeEvent};
 use kapu::types::{Index, NodeId, PartitionId};
 
-use crate::bench_top::{Cluster, P, text};
+use crate::harness::{Cluster, P, text};
 
 /// The next event for which `of_interest` returns a value.
 async fn next<T>(events: &mut Events, of_interest: impl Fn(NodeEvent) -> Option<T>) -> T {
@@ -120,7 +120,7 @@ async fn rows_are_told_to_be_restored_from_the_disk_and_from_a_snapshot() {
     cluster.leader().await;
     let node = cluster.handle(1);
     node.checkpoint(P).await.unwrap();
-    crate::bench_top::eventually(|| crate::bench_top::status(&node).base >= from_disk).await;
+    crate::harness::eventually(|| crate::harness::status(&node).base >= from_disk).await;
     let builder = cluster.builder(2);
     let mut events = builder.events();
     cluster.join(builder).await;

@@ -10,7 +10,7 @@ use kapu::node::NodeFailure;
 use kapu::storage::StorageError;
 use kapu::types::{NodeId, PartitionId};
 
-use crate::bench_top::{Cluster, DEADLINE, P, eventually, status};
+use crate::harness::{Cluster, DEADLINE, P, eventually, status};
 use crate::hooked::{self, BeforeRead, Hook};
 
 /// Node 3 returns, and needs more entries than the others keep in memory. Node 1 leads, and calls

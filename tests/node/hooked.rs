@@ -12,7 +12,7 @@ use kapu::storage::{
 };
 use kapu::types::{Index, PartitionId};
 
-use crate::bench_top::Cluster;
+use crate::harness::Cluster;
 
 pub type BeforeRead = Box<dyn Fn() -> Result<(), StorageError> + Send + Sync>;
 pub type BeforeWrite = Box<dyn Fn(&[LogWrite]) + Send + Sync>;

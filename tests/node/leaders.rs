@@ -5,7 +5,7 @@ use std::time::Duration;
 use kapu::raft::Role;
 use kapu::types::NodeId;
 
-use crate::bench_top::{Cluster, P, eventually, status};
+use crate::harness::{Cluster, P, eventually, status};
 
 #[tokio::test]
 async fn the_wait_for_a_leader_ends_only_when_that_node_leads() {

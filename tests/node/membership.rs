@@ -7,7 +7,7 @@ use kapu::node::{JoinError, Node, NodeFailure, NodeHandle};
 use kapu::raft::Standing;
 use kapu::types::NodeId;
 
-use crate::bench_top::{Cluster, Journal, P, address, eventually, status};
+use crate::harness::{Cluster, Journal, P, address, eventually, status};
 
 fn standing(node: &NodeHandle, of: u64) -> Option<Standing> {
     status(node).membership.standing(NodeId(of))

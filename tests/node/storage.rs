@@ -11,7 +11,7 @@ use kapu::partition::{Applied, Observer};
 use kapu::status::PartitionStatus;
 use kapu::storage::{FailureHandler, StorageError, memory};
 
-use crate::bench_top::{Cluster, P, eventually, status, text};
+use crate::harness::{Cluster, P, eventually, status, text};
 use crate::hooked::{self, Hook};
 
 /// How far the log of partition `P` has come.

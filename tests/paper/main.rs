@@ -5,7 +5,7 @@
 //! (thesis, section 9.6), votes count when they are durable, and a commit index is sent with the next append or
 //! heartbeat.
 //!
-//! The test simulates all other replicas. Rules for several replicas are tested in `tests/raft.rs`.
+//! The test simulates all other replicas. Rules for several replicas are tested in `tests/raft`.
 
 mod elections;
 mod one;

@@ -3,7 +3,7 @@
 use kapu::partition::Event;
 use kapu::raft::{Body, Position};
 
-use crate::bench_top::{node, replicas};
+use crate::harness::{node, replicas};
 
 /// Symptom: under load, the disk of a follower was idle while the follower applied the previous entry.
 #[test]

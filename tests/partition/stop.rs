@@ -3,7 +3,7 @@
 use kapu::raft::{Body, Message, Role};
 use kapu::types::NodeId;
 
-use crate::bench_top::{HEARTBEAT_TICKS, Replicas, replicas};
+use crate::harness::{HEARTBEAT_TICKS, Replicas, replicas};
 
 #[test]
 fn handing_over_ends_when_another_leads() {

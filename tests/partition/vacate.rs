@@ -3,7 +3,7 @@
 use kapu::raft::{Body, Position};
 use kapu::types::{Index, NodeId, Term};
 
-use crate::bench_top::{Bench, replicas};
+use crate::harness::{Bench, replicas};
 
 /// An entry that no log of these tests has.
 const LATER: Position = Position {

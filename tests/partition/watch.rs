@@ -8,7 +8,7 @@ use kapu::limits::{COMMAND_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
 use kapu::partition::{Event, Reply, WatchRequest, Watched};
 use kapu::types::Revision;
 
-use crate::bench_top::{Replicas, node, replicas};
+use crate::harness::{Replicas, node, replicas};
 
 /// Asks the leader while the last replica is disconnected. Returns the next revision, or `None` for `Compacted`.
 fn watch(replicas: &mut Replicas, after: Option<Revision>) -> Result<Option<Revision>, PartitionError> {

@@ -5,31 +5,18 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
-#[path = "client/acquisition.rs"]
 mod acquisition;
-#[path = "client/attempts.rs"]
 mod attempts;
-#[path = "client/cluster.rs"]
 mod cluster;
-#[path = "client/executor.rs"]
 mod executor;
-#[path = "client/guards.rs"]
 mod guards;
-#[path = "client/lists.rs"]
 mod lists;
-#[path = "client/proxy.rs"]
 mod proxy;
-#[path = "client/replaced.rs"]
 mod replaced;
-#[path = "client/restored.rs"]
 mod restored;
-#[path = "client/sharing.rs"]
 mod sharing;
-#[path = "client/sweep.rs"]
 mod sweep;
-#[path = "client/watches.rs"]
 mod watches;
-#[path = "client/work.rs"]
 mod work;
 
 use std::sync::Arc;

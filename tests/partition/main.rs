@@ -1,21 +1,16 @@
 //! Tests of a partition's core: events in, effects out, without clock, disk or network.
 #![expect(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
-#[path = "partition/bench_top.rs"]
-mod bench_top;
-#[path = "partition/flush.rs"]
 mod flush;
-#[path = "partition/stop.rs"]
+mod harness;
 mod stop;
-#[path = "partition/vacate.rs"]
 mod vacate;
-#[path = "partition/watch.rs"]
 mod watch;
 
 use std::time::Duration;
 
-use bench_top::{Answer, Bench, HEARTBEAT_TICKS, Replicas, replicas};
 use bytes::Bytes;
+use harness::{Answer, Bench, HEARTBEAT_TICKS, Replicas, replicas};
 use kapu::error::{LeaderHint, NotLeader, PartitionError};
 use kapu::limits;
 use kapu::partition::{Event, Failure};
@@ -141,7 +136,7 @@ fn command_whose_caller_has_given_up_is_refused_and_never_enters_the_log() {
 
 #[test]
 fn replica_that_does_not_lead_refuses_and_names_the_leader() {
-    let (mut follower, leader) = (Bench::of_three(1), bench_top::node(2));
+    let (mut follower, leader) = (Bench::of_three(1), harness::node(2));
     let answer = follower.propose("a");
     follower.settle();
     assert_eq!(answer.get(), Some(Err(not_leader(None))));
@@ -173,7 +168,7 @@ fn deposed_leader_returns_unknown_outcomes_to_its_callers() {
     replicas.settle();
     let (answer, question) = (replicas.node(leader).propose("a"), replicas.node(leader).query("count"));
     replicas.node(leader).settle();
-    let deposer = bench_top::node((leader as u64 + 1) % 3 + 1);
+    let deposer = harness::node((leader as u64 + 1) % 3 + 1);
     let term = replicas.node(leader).core.status().term.next();
     replicas.node(leader).step(
         deposer,
@@ -384,7 +379,7 @@ fn log_is_compacted_only_below_saved_rows() {
 }
 
 /// Three replicas. The third one lacks entries that the others have compacted.
-fn replicas_with_one_behind() -> bench_top::Replicas {
+fn replicas_with_one_behind() -> harness::Replicas {
     let mut replicas = replicas();
     replicas.elect(0);
     for _ in 0..4_000 {
@@ -400,7 +395,7 @@ fn replicas_with_one_behind() -> bench_top::Replicas {
     replicas
 }
 
-fn tick_leader(replicas: &mut bench_top::Replicas, times: usize) {
+fn tick_leader(replicas: &mut harness::Replicas, times: usize) {
     for _ in 0..times {
         replicas.node(0).tick();
         replicas.settle();
@@ -426,7 +421,7 @@ fn follower_that_was_away_too_long_gets_a_snapshot_and_goes_on() {
 }
 
 /// Commits 12,000 entries, six times the limit of the log, while the third replica misses some messages.
-fn load_while_lost(replicas: &mut bench_top::Replicas, is_lost: fn(&Body) -> bool) {
+fn load_while_lost(replicas: &mut harness::Replicas, is_lost: fn(&Body) -> bool) {
     let arrives = |message: &Message| message.to != NodeId(3) || !is_lost(&message.body);
     for _ in 0..300 {
         for _ in 0..40 {
@@ -560,7 +555,7 @@ fn only_a_leader_that_a_majority_confirms_is_reported() {
     assert_eq!(confirmed.text(), "");
     let refused = replicas.node(1).confirm();
     replicas.settle();
-    let leader = Some((bench_top::node(1), replicas.node(0).core.status().term));
+    let leader = Some((harness::node(1), replicas.node(0).core.status().term));
     assert_eq!(refused.get(), Some(Err(not_leader(leader))));
 }
 
@@ -583,7 +578,7 @@ fn commands_are_reported_only_to_subscribers() {
 #[test]
 fn entry_of_a_newer_version_stops_the_partition() {
     let mut follower = Bench::of_three(1);
-    let effects = follower.receive_entry(bench_top::node(2), b"\xff\xff\xff\xff not a batch");
+    let effects = follower.receive_entry(harness::node(2), b"\xff\xff\xff\xff not a batch");
     let Some(Failure::Unreadable(reason)) = effects.failure else {
         panic!("it must not be skipped")
     };
@@ -595,7 +590,7 @@ fn entry_of_a_newer_version_stops_the_partition() {
 #[test]
 fn a_leader_without_the_committed_entries_stops_the_partition() {
     let mut follower = Bench::of_three(1);
-    follower.receive_entry(bench_top::node(2), b"");
+    follower.receive_entry(harness::node(2), b"");
     let entry = Entry {
         index: Index(1),
         term: Term(2),
@@ -607,7 +602,7 @@ fn a_leader_without_the_committed_entries_stops_the_partition() {
         commit: Index(1),
         round: 0,
     };
-    follower.step(bench_top::node(3), Term(2), body);
+    follower.step(harness::node(3), Term(2), body);
     let (write, flush) = follower.begin_flush();
     let effects = follower.core.end_flush(flush);
     assert_eq!(
@@ -635,7 +630,7 @@ fn leader_that_is_to_be_removed_hands_over_and_the_next_one_removes_it() {
     replicas.pass(2 * limits::FOLLOW_MAP_TICKS);
     assert_eq!(replicas.leader(), next);
     let members = replicas.node(next).core.members().applied;
-    assert!(!members.members().contains_key(&bench_top::node(1)) && !members.is_joint());
+    assert!(!members.members().contains_key(&harness::node(1)) && !members.is_joint());
 }
 
 /// Symptom: the disk of a follower hung on an idle cluster, the other follower was removed, and the partition never
@@ -648,7 +643,7 @@ fn removal_is_approved_only_when_the_others_have_stored_a_new_entry() {
     replicas.elect(0);
     replicas.pass(LIMIT_TICKS + 1);
     replicas.node(2).disk_hangs = true;
-    let checked = replicas.node(0).check_removal(bench_top::node(2));
+    let checked = replicas.node(0).check_removal(harness::node(2));
     replicas.pass(LIMIT_TICKS);
     assert!(checked.try_recv().is_err(), "the caller waits for the disk of node 3");
     replicas.pass(1);
@@ -658,7 +653,7 @@ fn removal_is_approved_only_when_the_others_have_stored_a_new_entry() {
 
     replicas.node(2).disk_hangs = false;
     replicas.settle();
-    let checked = replicas.node(0).check_removal(bench_top::node(2));
+    let checked = replicas.node(0).check_removal(harness::node(2));
     replicas.settle();
     assert_eq!(checked.try_recv(), Ok(Ok(())));
 }
@@ -667,7 +662,7 @@ fn removal_is_approved_only_when_the_others_have_stored_a_new_entry() {
 fn last_voter_of_the_system_partition_cannot_be_removed_and_goes_on_leading() {
     let mut node = Bench::single();
     node.core = node.core.with_partitions(0);
-    let refusal = node.check_removal(bench_top::node(1)).try_recv().unwrap().unwrap_err();
+    let refusal = node.check_removal(harness::node(1)).try_recv().unwrap().unwrap_err();
     assert!(refusal.to_string().contains("last voter"), "{refusal}");
     assert_eq!(node.propose("a").get(), None);
     node.settle();
@@ -788,7 +783,7 @@ fn requested_leader_stays_until_another_is_elected() {
     let mut replicas = replicas();
     (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
     replicas.elect(0);
-    replicas.node(0).transfer_leader(bench_top::node(2));
+    replicas.node(0).transfer_leader(harness::node(2));
     replicas.settle();
     assert_eq!(replicas.leader(), 1);
     replicas.pass(20 * limits::BALANCE_TICKS);
@@ -805,7 +800,7 @@ fn requested_leader_stays_until_another_is_elected() {
 fn requested_leader_that_already_leads_stays_too() {
     let mut replicas = replicas();
     replicas.elect(1);
-    replicas.node(1).transfer_leader(bench_top::node(2));
+    replicas.node(1).transfer_leader(harness::node(2));
     replicas.pass(20 * limits::BALANCE_TICKS);
     assert_eq!(replicas.leader(), 1);
 }

@@ -7,19 +7,12 @@
 //!
 //! The sources are not parsed: they are read as text, with comments and strings blanked out.
 
-#[path = "tidy/code.rs"]
 mod code;
-#[path = "tidy/imports.rs"]
 mod imports;
-#[path = "tidy/layout.rs"]
 mod layout;
-#[path = "tidy/purity.rs"]
 mod purity;
-#[path = "tidy/size.rs"]
 mod size;
-#[path = "tidy/source.rs"]
 mod source;
-#[path = "tidy/text.rs"]
 mod text;
 
 use source::{Source, Tree};
@@ -93,7 +86,7 @@ fn the_rules_see_the_tree() {
         "src/lock/table.rs",
         "sim/src/main.rs",
         "proto/generator/main.rs",
-        "tests/tidy.rs",
+        "tests/tidy/main.rs",
     ] {
         assert!(
             tree.rust.iter().any(|source| source.path == path),

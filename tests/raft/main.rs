@@ -5,53 +5,29 @@
 //!
 //! Disks, networks and clocks are simple models here. The simulation tests the complete node.
 
-#[path = "raft/changes.rs"]
 mod changes;
-#[path = "raft/checks.rs"]
 mod checks;
-#[path = "raft/cluster.rs"]
 mod cluster;
-#[path = "raft/counts.rs"]
 mod counts;
-#[path = "raft/disk.rs"]
 mod disk;
-#[path = "raft/electable.rs"]
 mod electable;
-#[path = "raft/fetches.rs"]
 mod fetches;
-#[path = "raft/joins.rs"]
+mod healing;
 mod joins;
-#[path = "raft/lab.rs"]
 mod lab;
-#[path = "raft/labs.rs"]
 mod labs;
-#[path = "raft/members.rs"]
 mod members;
-#[path = "raft/network.rs"]
 mod network;
-#[path = "raft/reads.rs"]
 mod reads;
-#[path = "raft/replica.rs"]
 mod replica;
-#[path = "raft/report.rs"]
 mod report;
-#[path = "raft/rest.rs"]
-mod rest;
-#[path = "raft/restarts.rs"]
 mod restarts;
-#[path = "raft/schedules.rs"]
 mod schedules;
-#[path = "raft/script.rs"]
 mod script;
-#[path = "raft/slow.rs"]
 mod slow;
-#[path = "raft/snapshots.rs"]
 mod snapshots;
-#[path = "raft/sweep.rs"]
 mod sweep;
-#[path = "raft/trace.rs"]
 mod trace;
-#[path = "raft/traffic.rs"]
 mod traffic;
 
 use std::collections::BTreeSet;
