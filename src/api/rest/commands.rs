@@ -1,7 +1,6 @@
 //! The REST calls that change locks. Each body becomes the request of the gRPC service, and is validated like that.
 //!
-//! utoipa accepts only literals as limits; a test compares them with [`crate::limits`]. A `u64` is described as
-//! `int64`: generators of clients use 32 bits for each format that they do not know.
+//! A `u64` is described as `int64`: generators of clients use 32 bits for each format that they do not know.
 
 use std::time::Duration;
 
@@ -355,43 +354,4 @@ pub async fn force_release(Extension(entrance): Node, Json(body): Json<ForceRele
         other => Ok(unlocked(other)?),
     };
     answer(&entrance, request.try_into()?, reply).await
-}
-
-#[cfg(test)]
-mod tests {
-    use utoipa::PartialSchema;
-
-    use super::*;
-    use crate::limits;
-
-    #[test]
-    fn the_description_has_the_real_limits() {
-        let limits = [
-            ("resource", "maxLength", limits::RESOURCE_BYTES_MAX as u64),
-            ("owner", "maxLength", limits::OWNER_BYTES_MAX as u64),
-            ("info", "maxLength", limits::INFO_BYTES_MAX as u64),
-            ("ttl_ms", "maximum", limits::TTL_MS_MAX),
-            ("permits", "maximum", limits::PERMITS_MAX.into()),
-            ("lock_delay_ms", "maximum", limits::LOCK_DELAY_MS_MAX.into()),
-        ];
-        let bodies = serde_json::json!([
-            Lock::schema(),
-            Extend::schema(),
-            SetInfo::schema(),
-            KeepAlive::schema(),
-            Hold::schema(),
-            Unlock::schema(),
-            ForceRelease::schema()
-        ]);
-        for (field, key, limit) in limits {
-            let mut found: Vec<_> = bodies
-                .as_array()
-                .unwrap()
-                .iter()
-                .filter_map(|body| Some(body["properties"].get(field)?[key].as_u64()))
-                .collect();
-            found.dedup();
-            assert_eq!(found, [Some(limit)], "{field}");
-        }
-    }
 }

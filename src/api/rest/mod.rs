@@ -6,6 +6,7 @@
 mod cluster;
 mod commands;
 mod extract;
+mod openapi;
 mod problem;
 mod queries;
 mod terraform;
@@ -20,9 +21,7 @@ use axum::response::{AppendHeaders, IntoResponse, Response};
 use axum::routing::{any, get};
 use axum::{Extension, Router};
 use serde::Serialize;
-use utoipa::openapi::RefOr;
-use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
-use utoipa::{IntoParams, OpenApi};
+use utoipa::OpenApi as _;
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouterExt as _};
 use utoipa_axum::routes;
 
@@ -41,36 +40,10 @@ const TIMEOUT_KEY: &str = "kapu-timeout-ms";
 
 type Node = Extension<Entrance>;
 
-#[derive(OpenApi)]
-#[openapi(
-    info(
-        title = "kapu",
-        description = "Distributed locks with leases and fencing tokens. Any node answers any call. The header \
-            `kapu-leader-address` of a reply names the node that answers faster. The limits of texts count bytes of \
-            UTF-8."
-    ),
-    security((), ("token" = [])),
-    components(schemas(Problem, watch::LockEvent))
-)]
-struct Description;
-
-/// The description of the headers that each call may have.
-#[derive(IntoParams)]
-#[into_params(parameter_in = Header)]
-#[expect(dead_code, reason = "only the description uses it")]
-struct Headers {
-    /// The `cluster_id` of `/v1/status`. Send it, so that nodes of other clusters refuse the call.
-    #[param(rename = "kapu-cluster", nullable = false)]
-    #[param(min_length = 16, max_length = 16, pattern = "^0*[1-9a-fA-F][0-9a-fA-F]*$")]
-    cluster: Option<String>,
-    /// How long the node looks for a leader, in milliseconds. The default is the maximum.
-    #[param(rename = "kapu-timeout-ms", minimum = 1, maximum = 10_000, nullable = false)]
-    timeout_ms: Option<u32>,
-}
-
-pub fn router() -> Router {
+/// The calls that the OpenAPI description has, and that description.
+fn described_calls() -> (Router, utoipa::openapi::OpenApi) {
     let limit = |kind| middleware::from_fn_with_state(kind, LargeReply::limit_http);
-    let (router, mut description) = OpenApiRouter::with_openapi(Description::openapi())
+    let (router, description) = OpenApiRouter::with_openapi(openapi::Description::openapi())
         .routes(routes!(commands::lock, queries::get))
         .routes(routes!(commands::extend))
         .routes(routes!(commands::keep_alive))
@@ -81,30 +54,20 @@ pub fn router() -> Router {
         .routes(routes!(watch::watch))
         .routes(routes!(cluster::status).layer(limit(LargeReply::Local)))
         .split_for_parts();
-    let errors = problem::describe(&mut description);
-    let paths = description.paths.paths.values_mut();
-    for call in paths.flat_map(|path| [&mut path.get, &mut path.post]).flatten() {
-        let headers = Headers::into_params(|| None).into_iter().map(RefOr::T);
-        call.parameters.get_or_insert_default().extend(headers);
-        if let Some(RefOr::T(success)) = call.responses.responses.get_mut("200") {
-            // OpenAPI 3.1 requires a description.
-            "The call has succeeded".clone_into(&mut success.description);
-        }
-        call.responses.responses.extend(errors.clone());
-    }
-    let token = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
-    description
-        .components
-        .get_or_insert_default()
-        .add_security_scheme("token", token);
-    // A `serde_json::Value` would sort the fields. Generated constructors take their arguments in this order.
+    (router, openapi::complete(description))
+}
+
+pub fn router() -> Router {
+    let (router, description) = described_calls();
+    // Do not convert it to a `serde_json::Value`. That sorts the fields, and generated constructors use their order.
     let description = Arc::new(description);
+    let limit = middleware::from_fn_with_state(LargeReply::Local, LargeReply::limit_http);
     router
         .route("/v1/terraform/{*resource}", any(terraform::answer))
         .route_layer(middleware::from_fn(apply_timeout))
         .route(
             "/openapi.json",
-            get(async move || Json(&*description).into_response()).layer(limit(LargeReply::Local)),
+            get(async move || Json(&*description).into_response()).layer(limit),
         )
 }
 

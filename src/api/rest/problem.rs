@@ -95,7 +95,7 @@ impl IntoResponse for Problem {
 
 /// Adds the errors to the description. Returns each status, or range of them, with a reference to its response. 503
 /// and 504 are separate, because a generated client must know whether its call may have taken effect.
-pub fn describe(description: &mut OpenApi) -> [(String, RefOr<openapi::Response>); 3] {
+pub fn add_error_responses(description: &mut OpenApi) -> [(String, RefOr<openapi::Response>); 3] {
     let responses = &mut description.components.get_or_insert_default().responses;
     let groups = [
         ("4XX", 400..=499, "Refused"),
