@@ -77,7 +77,7 @@ pub const PROXY_TASKS_REVOCATIONS_UNTIL: usize = PROXY_TASKS_MAX / 4;
 pub const CANCELLED_REVOCATION_REQUESTS_MAX: usize = 8 * 1024;
 /// The maximum number of waiting requests of all REST watches at one node. A watch has one in each partition that it
 /// watches. Above it, a new watch is refused.
-pub const WATCHED_PARTITIONS_MAX: usize = PIPELINE_WAITERS_MAX;
+pub const WATCHED_PARTITIONS_MAX: usize = 16 * 1024;
 /// A REST watch counts as at least this many requests. Otherwise the open watches at one node could take all
 /// [`WATCHERS_MAX_DEFAULT`](super::WATCHERS_MAX_DEFAULT) places of a partition. Closed ones still can: each keeps its
 /// place at the leader for up to 6 s.

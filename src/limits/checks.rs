@@ -14,6 +14,7 @@ const _: () = {
     let of_node = SLOW_KEEP_ALIVES_MAX + PROXY_TASKS_REVOCATIONS_UNTIL + CANCELLED_REVOCATION_REQUESTS_MAX;
     assert!(streams + of_node + 2 * PIPELINE_REQUESTS_MAX <= FORWARDED_REQUESTS_MAX);
     assert!(PIPELINE_WAITERS_MAX + PROXY_TASKS_MAX < PEER_PIPELINE_WAITERS_MAX);
+    assert!(WATCHED_PARTITIONS_MAX < PEER_PIPELINE_WAITERS_MAX);
     // The pipeline to a leader has room for renewals.
     assert!(FORWARD_WINDOW_REQUESTS + FORWARD_URGENT_LEAVES_MAX < PIPELINE_REQUESTS_MAX);
     // A few connections that leak streams do not limit the others.
