@@ -26,6 +26,7 @@
 //! ends, and a delayed `Lock` can take a lock with it.
 
 mod closing;
+mod holding;
 mod opening;
 mod records;
 mod renewing;
@@ -33,21 +34,17 @@ mod renewing;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::Semaphore;
 
-use super::{Proxy, stopped};
+use super::Proxy;
 use crate::client::{ClientError, List};
 use crate::limits;
-use crate::lock::{Acquire, Command, HoldId, Holder, ListRange, Listed, Outcome, Request};
+use crate::lock::{Acquire, Command, ListRange, Listed, Outcome, Request};
 use crate::types::{AcquisitionId, FencingToken, Info, LeaseId, Owner, PartitionId, Resource, check_ttl};
 use records::{Home, decode_link};
-
-/// A forwarded request with a short timeout can arrive a little after it; see `client/grpc/stream_time.rs`.
-const EXPIRY_MARGIN: Duration = Duration::from_millis(200);
 
 /// A lease that has not ended.
 #[derive(Clone, Copy, Debug)]
@@ -178,92 +175,6 @@ impl Proxy {
                 },
             })
         }))
-    }
-
-    /// Waits in line until the lease holds the lock, and returns the token. `None` if the lease has ended. If this
-    /// fails or is dropped, the lease leaves the line, and frees the lock unless another call has returned it.
-    /// But a node that is cut off may not learn in time that its client has cancelled the call.
-    pub async fn lock(&self, id: LeaseId, resource: Resource, info: Info) -> Result<Option<FencingToken>, ClientError> {
-        let partition = resource.partition(self.partitions);
-        if partition != self.home(id) && !self.open_session(id, partition).await? {
-            return Ok(None);
-        }
-        self.check_leader_if_crowded(&self.session_name(id, partition)).await?;
-        let (owner, acquisition) = (self.lock_owner(id, partition), self.client.new_acquisition());
-        // The lease of the session replaces the ttl.
-        let wanted = Acquire::new(resource.clone(), owner.clone(), limits::TTL_MS_MAX, acquisition);
-        let hold = HoldId::Acquisition(acquisition);
-        let give_up = Command::Unlock {
-            resource: resource.clone(),
-            owner,
-            hold,
-        };
-        let place = self.place(give_up, Duration::MAX)?;
-        let (outcome, in_doubt) = self.wait_in_line(Acquire { info, ..wanted }, Duration::MAX).await?;
-        let token = granted(&outcome)?.map(|(token, _)| token);
-        match token {
-            Some(token) if in_doubt => place.undo_late_request(resource, token),
-            _ => place.forget(),
-        }
-        Ok(token)
-    }
-
-    /// Ends one hold of a lease, if it still exists. Returns false if the hold with `token` has another owner.
-    pub async fn unlock(&self, id: LeaseId, resource: Resource, token: FencingToken) -> Result<bool, ClientError> {
-        let unlock = Command::Unlock {
-            owner: self.lock_owner(id, resource.partition(self.partitions)),
-            resource: resource.clone(),
-            hold: HoldId::Token(token),
-        };
-        if self.command(unlock).await? != Outcome::InvalidOwner {
-            return Ok(true);
-        }
-        // That is also the outcome if the hold has ended, and the lock has a new holder.
-        let holder = self.holder_with(&resource, token).await?;
-        Ok(holder.is_none_or(|holder| holder.is_lost))
-    }
-
-    /// The holder of `resource` that has `token`.
-    async fn holder_with(&self, resource: &Resource, token: FencingToken) -> Result<Option<Holder>, ClientError> {
-        match self.client.holder_and_count(resource).await? {
-            None => return Ok(None),
-            Some((only, 1)) => return Ok((only.fencing_token == token).then_some(only)),
-            Some(_) => {}
-        }
-        let range = ListRange {
-            prefix: resource.as_str().to_owned(),
-            ..ListRange::default()
-        };
-        let mut list = List::of_partitions(&self.client, [(resource.partition(self.partitions), range)].into());
-        // Longer names with this prefix come last.
-        while let Some(item) = list.next().await?.filter(|item| item.resource == *resource) {
-            if item.holder.fencing_token == token {
-                return Ok(Some(item.holder));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Replaces the information of one hold of a lease. Returns false if the hold has ended.
-    ///
-    /// A lost attempt could arrive late, and undo the next call. So this returns only after it has expired.
-    pub async fn proclaim(
-        &self,
-        id: LeaseId,
-        resource: Resource,
-        token: FencingToken,
-        info: Info,
-    ) -> Result<bool, ClientError> {
-        let request = Request::Command(self.set_info(id, resource, token, info));
-        let (client, timeout) = (&self.client, self.client.timeout());
-        let expired = client.now() + timeout + EXPIRY_MARGIN;
-        let answer = client.perform(&request, timeout).await?;
-        let is_set = matches!(answer.outcome, Outcome::Extended { .. });
-        if is_set && answer.in_doubt {
-            let expiry = client.env().clock.sleep(expired.saturating_sub(client.now()));
-            self.stop.run_until_cancelled(expiry).await.ok_or_else(stopped)?;
-        }
-        Ok(is_set)
     }
 
     fn set_info(&self, id: LeaseId, resource: Resource, fencing_token: FencingToken, info: Info) -> Command {

@@ -1,8 +1,8 @@
 //! The calls of REST and etcd that need several requests.
 //!
-//! Such a call waits in a line for hours, or renews a lease in many
-//! partitions. The node sends these requests with a [`Client`] of its own. All state is in the partitions, so the next
-//! call may go to any node. This module knows no wire format, and also runs in the simulation.
+//! Such a call waits in a line for hours, or renews a lease in many partitions. The node sends these requests with a
+//! [`Client`] of its own. All state is in the partitions, so the next call may go to any node. This module knows no
+//! wire format. Leases and their locks also run in the simulation; `Observe` and `Proclaim` do not.
 
 mod leases;
 mod observe;

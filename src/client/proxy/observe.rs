@@ -1,14 +1,17 @@
 //! Reports each holder of a lock, and each change of its information.
 //!
-//! Unlike [`crate::client::Observer`], it does not skip a change that is soon followed by another one, as long as the
-//! nodes have the events.
+//! Unlike [`crate::client::Observer`], it reports new information of the same holder, and does not report a free lock.
+//! It skips a holder only if events were lost.
 
 use super::Proxy;
 use crate::client::{Client, ClientError, Watch, WatchTarget};
 use crate::lock::{EventKind, Holder};
 use crate::types::{FencingToken, Info, Owner, Resource};
 
-/// The part of a holder that does not change with time.
+/// The time in which the event of a change should arrive, as a multiple of the time for the start of a watch.
+const EVENT_WAIT_FACTOR: u32 = 4;
+
+/// A holder without the times of its lease, so that two reads can be compared.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Observed {
     /// The owner.
@@ -85,13 +88,18 @@ impl Holders {
         seen
     }
 
-    /// Starts the watch, and returns a holder that is not newer than its events.
+    /// Starts the watch, and returns the first holder to report.
+    ///
+    /// A holder that is read after the start may be newer than the first events. The observer would then go back to
+    /// older values. So this reads before and after the start. If the two reads differ, it returns the first event. If
+    /// no event arrives, the change came before the watch, and it starts again.
     async fn start(&mut self) -> Result<Option<Observed>, ClientError> {
         let (client, name) = (&self.proxy.client, self.resource.as_str());
         let mut before = observed_holder(client, name).await?;
         loop {
             let (began, target) = (client.now(), WatchTarget::Lock(self.resource.clone()));
             let mut watch = client.watch_partitions(target, self.proxy.partitions).await?;
+            // A running observer must not fail because its partition has too many watchers.
             watch.is_established = self.has_lost_events;
             let mut holder = observed_holder(client, name).await?;
             if holder != before {
@@ -99,7 +107,7 @@ impl Holders {
                 tokio::select! {
                     biased;
                     first = next_holder(&mut watch) => holder = Some(first?),
-                    () = client.env().clock.sleep(4 * (client.now() - began)) => {
+                    () = client.env().clock.sleep(EVENT_WAIT_FACTOR * (client.now() - began)) => {
                         before = holder;
                         continue;
                     }

@@ -1,4 +1,4 @@
-//! Tests of the limits of leases. The simulation and `tests/cluster/etcd.rs` test their rules.
+//! Tests of the limits of leases. The simulation and `tests/cluster/etcd` test their rules.
 
 use std::cell::Cell;
 
