@@ -3,7 +3,7 @@
 //! The real lock table decides at once; replication is not tested here. The clock of the cluster may run at another
 //! rate than those of the clients.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
@@ -12,10 +12,12 @@ use kapu::client::{CallOptions, Caller, OnForcedRelease};
 use kapu::clock::{BoxFuture, Clock};
 use kapu::env::{Spawn, rng};
 use kapu::error::{CallError, LeaderHint, NotLeader, RequestError};
-use kapu::lock::{Command, HoldId, Outcome, Query, Request, Table};
+use kapu::lock::{Bookmark, Command, HoldId, Outcome, Query, Request, Table};
 use kapu::machine::Ticket;
 use kapu::status::{NodeInfo, NodeStatus, PartitionStatus};
-use kapu::types::{ClusterId, FencingToken, Identity, Index, LogTime, NodeId, Owner, PartitionId, Resource, Term};
+use kapu::types::{
+    ClusterId, FencingToken, Identity, Index, LogTime, NodeId, Owner, PartitionId, Resource, Revision, Term,
+};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::oneshot;
@@ -68,6 +70,8 @@ pub struct State {
     pub revision: u64,
     /// All attempts: the endpoint and the request.
     pub attempts: Vec<(String, Request)>,
+    /// The replies to the next watches that wait for events. Later ones get no events.
+    pub watch_replies: VecDeque<Result<Outcome, RequestError>>,
     table: Table,
     /// The number of commands so far. It is the ticket of the last one.
     commands: u64,
@@ -105,6 +109,7 @@ impl Cluster {
             members: vec![0, 1, 2],
             revision: 1,
             attempts: Vec::new(),
+            watch_replies: VecDeque::new(),
             table: Table::default(),
             commands: 0,
             answers: BTreeMap::new(),
@@ -218,6 +223,15 @@ impl Cluster {
             return state.keep_alive(node, holds, *ttl_ms, now);
         }
         state.refuse(node, request)?;
+        if let Request::Watch(watch) = request {
+            let (events, revision) = (Vec::new(), Revision::default());
+            let next = Bookmark {
+                cluster: other,
+                revision,
+            };
+            let reply = watch.after.and_then(|_| state.watch_replies.pop_front());
+            return reply.unwrap_or(Ok(Outcome::Watched { events, next }));
+        }
         let unknown = state.happens(|faults| faults.unknown);
         let takes_effect = !unknown || state.rng.random_bool(0.5);
         let now = self.time(&state);
@@ -350,7 +364,7 @@ impl State {
         };
         let outcome = match request {
             Request::Query(query) => self.query(now, query),
-            Request::Watch(_) => unreachable!("no test of this cluster watches"),
+            Request::Watch(_) => unreachable!("the table does not answer watches"),
             Request::Command(command) => {
                 let outcome = self.table.apply(now, ticket, command);
                 outcome.unwrap_or_else(|| match command {

@@ -6,8 +6,8 @@ use futures_util::future::join_all;
 use kapu::client::ClientError;
 use kapu::client::proxy::{Proxy, ProxyPermits};
 use kapu::clock::Clock as _;
-use kapu::lock::Outcome;
-use kapu::types::{FencingToken, Identity, Info, LeaseId, Permits};
+use kapu::lock::{Bookmark, Outcome};
+use kapu::types::{ClusterId, FencingToken, Full, Identity, Info, LeaseId, Permits, Revision};
 use tokio::sync::{Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 
@@ -388,4 +388,33 @@ fn a_failed_call_of_a_session_gives_up_its_place() {
     executor.run_for(ms(60_000));
     cluster.force_unlock("a");
     assert_eq!(cluster.holder("a"), None);
+}
+
+#[test]
+fn after_lost_events_an_observer_reports_the_latest_holder_and_waits_for_room() {
+    let (mut executor, cluster, client) = setup();
+    let (world, proxy) = (executor.world.clone(), proxy_of(client, 1));
+    executor.block_on(async move {
+        let mut holders = proxy.holders(Resource::new("a").unwrap());
+        cluster.apply(&try_lock("a", "first", 60_000));
+        assert_eq!(holders.next().await.unwrap().owner, owner("first"));
+
+        for by in ["skipped", "latest"] {
+            cluster.force_unlock("a");
+            cluster.apply(&try_lock("a", by, 60_000));
+        }
+        let next = Bookmark {
+            cluster: ClusterId(5),
+            revision: Revision::default(),
+        };
+        let replies = [Ok(Outcome::Compacted { next }), Err(Full::Watchers(1).into())];
+        cluster.lock().watch_replies = replies.into();
+        assert_eq!(holders.next().await.unwrap().owner, owner("latest"));
+
+        tokio::select! {
+            biased;
+            result = holders.next() => panic!("{result:?}"),
+            () = world.sleep(ms(3_000)) => assert!(cluster.lock().watch_replies.is_empty()),
+        }
+    });
 }

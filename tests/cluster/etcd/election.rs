@@ -2,6 +2,7 @@
 
 use etcd_client::{ProclaimOptions, ResignOptions};
 
+use super::proxy::{advance, proxy_with_tasks};
 use super::*;
 
 #[tokio::test]
@@ -65,7 +66,7 @@ async fn an_observer_never_goes_back_to_an_older_value() {
     let own = cluster.client().await;
     let (proxy, _) = proxy_with_tasks(&cluster, &own, 1);
     let mut value = 0;
-    for polls in 1..20 {
+    for polls in 1.. {
         let mut holders = proxy.holders(name("e"));
         let mut first = Box::pin(holders.next());
         if advance(&mut first, polls).await {
