@@ -293,11 +293,15 @@ impl Entrance {
     pub async fn request_uncounted(&self, request: Request, timeout: Duration) -> Result<Outcome, RequestError> {
         let request = self.principal.authorize(request)?;
         let follow_up = self.follow_up_of(&request);
-        let result = self
-            .port
-            .backend
-            .request(request, timeout, self.leader_wait_permits.as_deref())
-            .await;
+        let (is_watch, permits) = (
+            matches!(request, Request::Watch(_)),
+            self.leader_wait_permits.as_deref(),
+        );
+        let mut reply = self.port.backend.request(request, timeout, permits);
+        if is_watch {
+            reply = self.port.wake_queue().behind(reply);
+        }
+        let result = reply.await;
         match follow_up {
             Some(follow_up) => self.finish(follow_up, result),
             None => result,

@@ -38,6 +38,7 @@ mod streams;
 mod telemetry;
 #[cfg(test)]
 mod tests;
+mod wake_queue;
 
 use std::sync::Arc;
 use std::time::Duration;

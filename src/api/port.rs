@@ -24,6 +24,7 @@ use super::forced::Pipelines;
 use super::principal::Principal;
 use super::readiness::Readiness;
 use super::request_body::RequestBody;
+use super::wake_queue::WakeQueue;
 use super::{Backend, Entrance, Options, cluster_header, grpc, health, host, response, rest};
 use crate::clock::BoxFuture;
 use crate::error::RequestError;
@@ -85,6 +86,8 @@ pub struct Port {
     pub list_permits: Arc<Semaphore>,
     /// Starts with the first health watch.
     readiness: OnceLock<Readiness>,
+    /// Starts with the first watch of locks.
+    wake_queue: OnceLock<WakeQueue>,
     refusals: RareWarning,
     other_cluster_warning: RareWarning,
 }
@@ -121,9 +124,14 @@ impl Port {
             watched: Arc::new(Semaphore::new(limits::WATCHED_PARTITIONS_MAX)),
             list_permits: Arc::new(Semaphore::new(limits::LIST_REQUESTS_MAX)),
             readiness: OnceLock::new(),
+            wake_queue: OnceLock::new(),
             refusals: RareWarning::default(),
             other_cluster_warning: RareWarning::default(),
         }
+    }
+
+    pub fn wake_queue(&self) -> &WakeQueue {
+        self.wake_queue.get_or_init(|| WakeQueue::start(&*self.options.spawn))
     }
 
     /// The other port of the same node. The network has authenticated the peers.

@@ -20,6 +20,8 @@ pub const QUEUED_CALLS_RESERVED: usize = 8;
 pub const BREAK_ROUNDS: usize = 32;
 /// After this time, the rest of these rounds is skipped. So other tasks cannot starve the bursts.
 pub const BREAK_ROUNDS_TIME_MAX: Duration = Duration::from_millis(100);
+/// The maximum number of watchers that run in one round of the scheduler. It fits into the queue of one tokio thread.
+pub const WATCHERS_PER_ROUND: usize = 128;
 /// A node logs a warning if a burst of calls has waited for this time.
 pub const BURST_WAIT_WARNING: Duration = Duration::from_secs(1);
 /// How long a connection with a burst, or of a stranger, stops reading so that queued calls can run. After a mere

@@ -226,3 +226,26 @@ async fn terraform_gets_its_long_lease_only_after_a_grant_that_the_node_has_seen
         assert_eq!(&head[9..], status.as_bytes());
     }
 }
+
+/// Symptom: with 57,000 observers at one node, the loss of a leader stopped the cluster for 7 s, and leases ended.
+#[tokio::test]
+async fn a_crowd_of_watchers_lets_other_calls_pass() {
+    let (sender, mut asked) = mpsc::unbounded_channel();
+    let (port, _stop) = port_of(Double::new(sender));
+    let (mut calls, mut replies) = (tokio::task::JoinSet::new(), Vec::new());
+    // An empty message, and one with the resource `a`.
+    let (watch, get) = (("Watch", "\0\0\0\0\0"), ("Get", "\0\0\0\0\x03\n\x01a"));
+    for (name, body) in std::iter::repeat_n(watch, 4 * limits::WATCHERS_PER_ROUND).chain([get]) {
+        let (port, path) = (port.clone(), format!("/kapu.v1.LockService/{name}"));
+        calls.spawn(async move {
+            send(&port, &ConnectionState::default(), &path, Body::new(body.to_owned())).await;
+            name
+        });
+        replies.push(asked.recv().await.unwrap().2);
+    }
+    for reply in replies {
+        reply(Err(RequestError::Stopping));
+    }
+    let order = calls.join_all().await;
+    assert!(order[..=limits::WATCHERS_PER_ROUND].contains(&"Get"), "{order:?}");
+}
