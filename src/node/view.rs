@@ -264,7 +264,7 @@ impl NodeHandle {
     }
 
     /// Why the node is not ready. `None` if it belongs to a cluster, is not suspended, knows a leader of each partition
-    /// that it stores, and knows at least one leader.
+    /// that it stores, and knows at least one leader. If it leads nothing, one of its peers must be live.
     #[must_use]
     pub fn not_ready(&self) -> Option<String> {
         if self.0.gate.cluster() == ClusterId::default() {
@@ -276,7 +276,13 @@ impl NodeHandle {
         let leaders = self.leaders();
         let knows_none = leaders.iter().all(Option::is_none);
         let mut all = leaders.iter().zip(&self.0.partitions);
-        let partition = all.position(|(leader, view)| leader.is_none() && (knows_none || view.status().has_state()))?;
+        let missing = all.position(|(leader, view)| leader.is_none() && (knows_none || view.status().has_state()));
+        let Some(partition) = missing else {
+            return self.is_cut_off(&leaders).then(|| {
+                "the other nodes get no frames from this node, are stopping, or have hung disks; see `kapu status`"
+                    .to_owned()
+            });
+        };
         let reason = format!("this node knows no leader of partition {partition}");
         let map = self.map();
         let others = map.nodes.keys().filter(|node| **node != self.id());
@@ -285,6 +291,13 @@ impl NodeHandle {
             true => reason,
             false => format!("{reason}, and gets no heartbeats from node {}", list_nodes(silent)),
         })
+    }
+
+    /// A node that can receive but not send still knows the leaders. Their heartbeats then say that they are impaired.
+    fn is_cut_off(&self, leaders: &[Option<NodeId>]) -> bool {
+        let is_usable_peer = |node: &NodeId| *node != self.id() && self.0.directory.may_be_live(*node);
+        let is_usable_leader = |leader: &NodeId| *leader == self.id() || is_usable_peer(leader);
+        !leaders.iter().flatten().any(is_usable_leader) && !self.map().nodes.keys().any(is_usable_peer)
     }
 
     /// The status without the partitions.

@@ -100,9 +100,13 @@ impl Cluster {
 
     /// A builder for a node. If the node ran before, it keeps its environment.
     pub fn builder(&self, id: u64) -> NodeBuilder {
+        self.builder_in(id, self.world(id))
+    }
+
+    pub fn world(&self, id: u64) -> Env {
         let mut worlds = self.worlds.lock().unwrap();
         let world = worlds.entry(id).or_insert_with(|| Env::memory(&self.network).unwrap());
-        self.builder_in(id, world.clone())
+        world.clone()
     }
 
     pub fn builder_in(&self, id: u64, world: Env) -> NodeBuilder {

@@ -1,7 +1,12 @@
 //! Planned work on an embedded cluster: transfers of leadership, and stops of nodes.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
+use kapu::clock::BoxFuture;
+use kapu::env::{FrameHandler, FrameSink, Network, NetworkError};
 use kapu::raft::Role;
 use kapu::types::NodeId;
 
@@ -43,5 +48,52 @@ async fn a_single_node_does_not_count_as_needed_for_a_majority() {
     let cluster = Cluster::start(1).await;
     cluster.replicate("a").await;
     assert!(cluster.handle(1).partitions_that_need_this_node().is_empty());
+    cluster.close().await;
+}
+
+/// A network or a stream that loses all frames of its node while the flag is set.
+struct Lossy<T>(T, Arc<AtomicBool>);
+
+impl Network for Lossy<Arc<dyn Network>> {
+    fn dial(&self, address: String) -> BoxFuture<'static, Result<Box<dyn FrameSink>, NetworkError>> {
+        let (sink, is_mute) = (self.0.dial(address), Arc::clone(&self.1));
+        Box::pin(async { Ok(Box::new(Lossy(sink.await?, is_mute)) as _) })
+    }
+
+    fn listen(
+        &self,
+        address: String,
+        handler: Arc<dyn FrameHandler>,
+        stop: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'static, Result<BoxFuture<'static, ()>, NetworkError>> {
+        self.0.listen(address, handler, stop)
+    }
+}
+
+impl FrameSink for Lossy<Box<dyn FrameSink>> {
+    fn send(&mut self, frame: Bytes) -> BoxFuture<'_, Result<(), NetworkError>> {
+        match self.1.load(Ordering::Relaxed) {
+            true => Box::pin(async { Ok(()) }),
+            false => self.0.send(frame),
+        }
+    }
+}
+
+/// Symptom: behind a wrong firewall rule, a node refused all calls, but the load balancer still sent it some.
+#[tokio::test]
+async fn a_node_that_cannot_send_is_not_ready() {
+    let (mut cluster, is_mute) = (Cluster::of(3), Arc::<AtomicBool>::default());
+    let mut world = cluster.world(3);
+    world.network = Arc::new(Lossy(world.network, Arc::clone(&is_mute)));
+    for builder in [cluster.builder(1), cluster.builder(2), cluster.builder_in(3, world)] {
+        cluster.run(builder).await;
+    }
+    let is_ready = |id| cluster.handle(id).not_ready().is_none();
+    eventually(|| (1..=3).all(|id| is_ready(id) && cluster.handle(id).map().nodes.len() == 3)).await;
+    is_mute.store(true, Ordering::Relaxed);
+    let reason = || cluster.handle(3).not_ready().unwrap_or_default();
+    eventually(|| reason().contains("get no frames") && is_ready(1) && is_ready(2)).await;
+    is_mute.store(false, Ordering::Relaxed);
+    eventually(|| is_ready(3)).await;
     cluster.close().await;
 }
