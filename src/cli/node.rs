@@ -16,14 +16,14 @@ use serde::Serialize;
 use crate::cli::advice;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{Output, Report, note, table};
-use crate::cli::view::{ClusterView, look};
+use crate::cli::view::{ClusterView, look, reach};
 use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
 use crate::error::AdminError;
 use crate::limits;
 use crate::raft::Standing;
 use crate::status::SLOW_DISK_WARNING;
-use crate::types::{ClusterId, NodeId};
+use crate::types::NodeId;
 use partitions::PartitionList;
 use transfer::{PartitionName, transfer};
 
@@ -193,16 +193,6 @@ fn check_leaders(view: &ClusterView) -> Result<(), Failure> {
         ));
     }
     Ok(())
-}
-
-/// Connects to all nodes that replied, because any of them may be a leader. Other clusters refuse the requests.
-fn reach(client: &Client, view: &ClusterView) -> Result<Client, Failure> {
-    let addresses = view.nodes.iter().filter(|node| node.state.is_ok());
-    let client = client.at(addresses.map(|node| node.address.clone()))?;
-    if view.cluster != ClusterId::default() {
-        client.use_cluster(view.cluster);
-    }
-    Ok(client)
 }
 
 async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Duration) -> Result<Exit, Failure> {

@@ -12,13 +12,13 @@ use serde::Serialize;
 use crate::cli::advice;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{Output, Report, note, table};
-use crate::cli::view::{ClusterView, NodeView, look};
+use crate::cli::view::{ClusterView, NodeView, look, reach};
 use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
 use crate::config::LogEngine;
 use crate::limits;
 use crate::status::{PartitionStatus, SLOW_DISK_WARNING};
-use crate::types::NodeId;
+use crate::types::{NodeId, list_nodes};
 
 /// How long `--check` waits for followers that lack committed entries. It covers two slow syncs of 1 s.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
@@ -48,6 +48,7 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
         false => (view, None),
     };
     view.check_replies()?;
+    let (view, hidden) = with_hidden_nodes(client, view).await?;
     let page = Page {
         shows_all: args.replicas,
         ..Page::of(&view)
@@ -57,7 +58,7 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
     warnings.extend(view.statuses().find_map(|status| status.pause_warning()));
     warnings.extend(advice::unreached_nodes(&view));
     warnings.extend(advice::shared_address(&view));
-    warnings.extend(lagging);
+    warnings.extend(lagging.into_iter().chain(hidden));
     warnings
         .iter()
         .chain(&advice::needed_nodes(&view))
@@ -84,6 +85,25 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
     }
     let is_well = view.is_ready() && (!args.check || warnings.is_empty());
     Ok(if is_well { Exit::Yes } else { Exit::No })
+}
+
+/// A leader may seem to be missing only because this program cannot reach it, for example behind a load balancer. So
+/// this asks through another node. Returns the view with these replies, and a warning if there are any.
+async fn with_hidden_nodes(client: &Client, direct: ClusterView) -> Result<(ClusterView, Option<String>), Failure> {
+    if direct.is_ready() {
+        return Ok((direct, None));
+    }
+    let view = direct.completed(&reach(client, &direct)?).await;
+    let replied = view.statuses().map(|status| status.node_id);
+    let hidden = Vec::from_iter(replied.filter(|node| !direct.has_replied(*node)));
+    let warning = (!hidden.is_empty()).then(|| {
+        format!(
+            "this program reaches node {} only through another node. Unless your clients use a load balancer, check \
+             the addresses in the table, and the firewalls",
+            list_nodes(&hidden)
+        )
+    });
+    Ok((view, warning))
 }
 
 /// Under load, followers always lack the latest entries. So this waits a moment until all have what was committed in

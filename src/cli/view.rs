@@ -71,6 +71,16 @@ pub async fn look(client: &Client, timeout: std::time::Duration) -> ClusterView 
     }
 }
 
+/// Connects to all nodes that replied, because any of them may be a leader. Other clusters refuse the requests.
+pub fn reach(client: &Client, view: &ClusterView) -> Result<Client, Failure> {
+    let addresses = view.nodes.iter().filter(|node| node.state.is_ok());
+    let client = client.at(addresses.map(|node| node.address.clone()))?;
+    if view.cluster != ClusterId::default() {
+        client.use_cluster(view.cluster);
+    }
+    Ok(client)
+}
+
 fn statuses(answers: &[Answer]) -> impl Iterator<Item = (&str, &NodeStatus)> {
     answers
         .iter()

@@ -6,7 +6,7 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
-from nodes import TIMEOUT, Cluster, kapu, poll
+from nodes import TIMEOUT, Cluster, free_address, kapu, poll
 
 
 def test_a_follower_is_live_and_ready(follower):
@@ -52,3 +52,13 @@ def test_the_check_names_nodes_whose_addresses_are_not_known_yet(tmp_path):
         assert f"{first.address}, node 2, node 3." in output
     finally:
         cluster.kill()
+
+
+def test_the_status_finds_leaders_that_it_cannot_reach(tmp_path):
+    """Symptom: behind a load balancer, it reported a lost majority, and named `kapu recover`."""
+    unreachable = [["--advertise", free_address()] for _ in range(2)]
+    with Cluster(tmp_path, ["--priority", 0], *unreachable) as cluster:
+        status = ["status", "--endpoints", cluster.follower().address]
+        output = poll(lambda: kapu(*status, code=None), lambda text: "4 of 4 partitions" in text)
+        assert "reaches node 2, 3 only through another node" in output
+        kapu(*status, "--check", code=1)
