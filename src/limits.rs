@@ -283,6 +283,9 @@ pub const WATCH_MS_MAX: u64 = 60_000;
 /// client of such a request has gone.
 pub const FORWARDED_WATCH_MS_MAX: u64 = 10_000;
 
+/// A node should have this many times its `--state-bytes-max` of memory. It warns of a lower limit.
+pub const MEMORY_PER_STATE_BYTE: u64 = 4;
+
 /// The default of the maximum number of callers that wait for the events of one partition. Above it, they get
 /// [`Full::Watchers`](crate::types::Full).
 pub const WATCHERS_MAX_DEFAULT: usize = 4 * 1024;

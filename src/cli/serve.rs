@@ -7,6 +7,7 @@ mod data_dir;
 mod discover;
 mod join;
 mod leaders;
+mod memory;
 mod security;
 mod start;
 mod watchdog;
@@ -100,6 +101,7 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     seams::raise_descriptor_limit();
     seams::check_descriptor_limit()?;
     seams::check_thread_limit(config.threads)?;
+    memory::warn_of_low_limit(config.node.state_bytes_max);
     if !cfg!(feature = "otlp") && std::env::var_os("OTEL_EXPORTER_OTLP_ENDPOINT").is_some() {
         tracing::warn!("OTEL_EXPORTER_OTLP_ENDPOINT is set, but only a build with `--features otlp` sends traces");
     }

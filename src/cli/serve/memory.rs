@@ -1,0 +1,76 @@
+//! Compares `--state-bytes-max` with the memory limit of the container or the service.
+//!
+//! A node that the system ends for lack of memory cannot say why, and ends again after each start.
+
+use std::path::Path;
+
+use crate::limits::MEMORY_PER_STATE_BYTE;
+
+pub fn warn_of_low_limit(state_bytes_max: usize) {
+    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let Some(limit) = lowest_limit(&groups, Path::new("/sys/fs/cgroup")) else {
+        return;
+    };
+    let fitting = limit / MEMORY_PER_STATE_BYTE;
+    if fitting < state_bytes_max as u64 {
+        tracing::warn!(
+            "this process may use only {limit} bytes of memory, which is less than {MEMORY_PER_STATE_BYTE} times \
+             --state-bytes-max ({state_bytes_max}). With many locks, the system will end this node, also after each \
+             restart. Raise the memory limit, or give all nodes --state-bytes-max {fitting}"
+        );
+    }
+}
+
+/// The lowest memory limit of these control groups of Linux and of their parents. In a container, the own group may be
+/// at `root`, although its path is longer.
+fn lowest_limit(groups: &str, root: &Path) -> Option<u64> {
+    let limit_of = |line: &str| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
+        let (root, file) = match controllers {
+            "" => (root.to_owned(), "memory.max"),
+            "memory" => (root.join("memory"), "memory.limit_in_bytes"),
+            _ => return None,
+        };
+        // A group without a limit has the text `max`, or a very large number.
+        let read = |group| {
+            std::fs::read_to_string(root.join(group).join(file))
+                .ok()?
+                .trim()
+                .parse()
+                .ok()
+        };
+        Path::new(path).ancestors().filter_map(read).min()
+    };
+    groups.lines().filter_map(limit_of).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Symptom: in containers of 256 MiB, all nodes ended at 461,000 locks and after each start, without a warning.
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the files stand for those of the system")]
+    fn the_limit_may_belong_to_a_parent_or_to_the_old_version_of_groups() {
+        let root = tempfile::tempdir().unwrap();
+        for (file, text) in [
+            ("slice/memory.max", "2000\n"),
+            ("slice/free/memory.max", "max\n"),
+            ("slice/tight/memory.max", "1000\n"),
+            ("memory/memory.limit_in_bytes", "3000\n"),
+        ] {
+            let path = root.path().join(file);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        }
+        for (groups, limit) in [
+            ("0::/slice/tight\n", Some(1000)),
+            ("0::/slice/free\n", Some(2000)),
+            ("5:cpu:/slice\n4:memory:/docker/1a2b\n0::/\n", Some(3000)),
+            ("0::/other\n", None),
+            ("", None),
+        ] {
+            assert_eq!(lowest_limit(groups, root.path()), limit, "{groups}");
+        }
+    }
+}
