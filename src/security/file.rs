@@ -28,7 +28,7 @@ pub fn check_pem_lines(path: &Path, text: &str) -> Result<(), FileError> {
     match text.split(['\n', '\r']).any(begins_late) {
         true => Err(FileError::new(
             path,
-            "-----BEGIN does not begin its line; add a line break before it",
+            "-----BEGIN does not begin its line; add a line break before it, or delete that item",
         )),
         false => Ok(()),
     }

@@ -303,18 +303,21 @@ impl Authority {
     /// The part of `ca.crl` that the other CAs have signed. Without it, their revoked certificates would be valid
     /// again.
     fn lists_of_other_cas(&self) -> String {
-        if self.other_cas.is_empty() {
-            return String::new();
-        }
         // The issuer of a list may be an intermediate CA, which is not in `ca.crt`.
         let is_foreign = |pem: &&str| {
             CertificateRevocationListDer::from_pem_slice(pem.as_bytes()).is_ok_and(|der| !self.has_signed(&der))
         };
         let text = read_file(&self.folder.join(Tls::REVOKED)).unwrap_or_default();
-        text.split_inclusive(END_OF_LIST)
-            .filter(is_foreign)
-            .map(|pem| pem.trim_start().to_owned() + "\n")
-            .collect()
+        let foreign = text.split_inclusive(END_OF_LIST).filter(is_foreign);
+        let lists: String = foreign.map(|pem| pem.trim_start().to_owned() + "\n").collect();
+        if self.other_cas.is_empty() && !lists.is_empty() {
+            note(
+                "WARNING: the list of another CA is removed from ca.crl, because ca.crt has no readable certificate of \
+                 another CA. If your nodes still trust that CA, repair ca.crt, and append its list before you copy ca.crl",
+            );
+            return String::new();
+        }
+        lists
     }
 
     fn records(&self) -> Result<Vec<Record>, FileError> {
