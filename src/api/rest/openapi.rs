@@ -36,11 +36,13 @@ struct Headers {
     timeout_ms: Option<u32>,
 }
 
-/// Adds the headers, the errors and the token to all calls.
+/// Adds the tag, the headers, the errors and the token to all calls.
 pub fn complete(mut description: OpenApi) -> OpenApi {
     let errors = problem::add_error_responses(&mut description);
     let paths = description.paths.paths.values_mut();
     for call in paths.flat_map(|path| [&mut path.get, &mut path.post]).flatten() {
+        // Generators name their class or module after the tag.
+        call.tags = Some(vec!["locks".to_owned()]);
         let headers = Headers::into_params(|| None).into_iter().map(RefOr::T);
         call.parameters.get_or_insert_default().extend(headers);
         if let Some(RefOr::T(success)) = call.responses.responses.get_mut("200") {

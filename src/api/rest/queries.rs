@@ -64,7 +64,7 @@ struct Held {
 /// Show the holder of a lock
 ///
 /// A free lock is the error 404.
-#[utoipa::path(get, path = "/v1/lock", params(Get), responses((status = OK, body = Held)))]
+#[utoipa::path(get, path = "/v1/lock", operation_id = "get_lock", params(Get), responses((status = OK, body = Held)))]
 pub async fn get(Extension(entrance): Node, Params(params): Params<Get>) -> Result<Response, Problem> {
     let resource = Resource::new(&params.resource)?;
     let reply = |outcome| match outcome {
@@ -126,7 +126,7 @@ struct Item {
 }
 
 /// List holders or waiters
-#[utoipa::path(get, path = "/v1/locks", params(List), responses((status = OK, body = Page)))]
+#[utoipa::path(get, path = "/v1/locks", operation_id = "list_locks", params(List), responses((status = OK, body = Page)))]
 pub async fn list(Extension(entrance): Node, Params(params): Params<List>) -> Result<Json<Page>, Problem> {
     let limit = params.limit.unwrap_or(PAGE_ITEMS_MAX);
     if !(1..=PAGE_ITEMS_MAX).contains(&limit) {
