@@ -292,8 +292,8 @@ pub enum InvalidInput {
     LongOwner(usize),
     /// The owner in a request for a lock is not UTF-8.
     #[error(
-        "the owner is not a text in UTF-8; write random bytes as hexadecimal digits. In Node.js, give Buffer.from(owner): a string is read as \
-         base64, and different owners can become equal"
+        "the owner is not a text in UTF-8; write random bytes as hexadecimal digits. With grpcurl, give the owner in base64. \
+         In Node.js, give Buffer.from(owner): a string is read as base64, and different owners can become equal"
     )]
     BinaryOwner,
     /// The name of an identity is invalid.

@@ -110,8 +110,8 @@ impl AcceptedFrames {
 #[must_use]
 pub fn describe_unconfirmed(peers: &[NodeId], address: &str) -> String {
     format!(
-        "is connected to node {}, but receives nothing from there. If that node runs, it cannot connect to this one at {address}: correct this address \
-         in --peers or --peer-advertise, and restart this node",
+        "is connected to node {}, but receives nothing from there. If that node runs, it cannot connect to this one at {address}: check the network and the \
+         firewalls. If this address is wrong, correct it in --peers or --peer-advertise, and restart this node",
         list_nodes(peers)
     )
 }

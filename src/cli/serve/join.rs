@@ -206,7 +206,7 @@ async fn check_cluster(client: &Client, config: &ServeConfig) -> Result<(), Fail
     check_reachable(&config.node.peer_address, nodes.iter().map(|node| &node.peer_address))?;
     if nodes.len() == 1 {
         note(
-            "the cluster has one node. With this one it has two, and while one of them is down, the other grants no locks. Add a third one soon",
+            "the cluster has one node. If this one joins, it has two, and while one of them is down, the other grants no locks. Add a third one soon",
         );
     }
     Ok(())
