@@ -87,12 +87,11 @@ fn with_json(mut builder: tonic_prost_build::Builder) -> tonic_prost_build::Buil
     builder.field_attribute(".kapu.v1.Heartbeat.held_by_all", for_nodes("serde(default)"))
 }
 
-/// The description of the services for clients, with the comments, for gRPC reflection.
+/// The description of the services for clients, for gRPC reflection.
 fn descriptors() -> Result<Vec<u8>> {
     let mut compiler = protox::Compiler::new([proto()])?;
     compiler
         .include_imports(true)
-        .include_source_info(true)
         .open_files(PUBLIC.iter().chain(&FOREIGN))?;
     Ok(compiler.encode_file_descriptor_set())
 }
