@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select_ok};
 
 use super::{AdminReply, AdminRequest, Admission, RemovalStep};
 use crate::clock::{BoxFuture, Clock};
@@ -20,6 +20,8 @@ use crate::types::{ClusterId, NodeId, PartitionId};
 const PAUSE: Duration = Duration::from_millis(50);
 /// The number of partitions that check a removal at the same time.
 const CHECKS_AT_ONCE: usize = 64;
+/// The maximum number of nodes that are asked for the status of another node.
+const STATUS_RELAYS_MAX: usize = 3;
 /// The timeout of one attempt.
 const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// The timeout of a status request.
@@ -109,15 +111,12 @@ impl Administrator {
         join_all(self.endpoints.iter().map(request)).await
     }
 
-    /// Requests the status of `node` through the first endpoint, with one attempt.
+    /// Requests the status of `node` through several endpoints in parallel, with one attempt at each.
     pub async fn status_of(&self, node: NodeId) -> Option<NodeStatus> {
         let (request, timeout) = (AdminRequest::Status(node), self.timeout.min(STATUS_TIMEOUT_MAX));
-        match self
-            .caller
-            .administer(&self.endpoints[0], self.cluster, request, timeout)
-            .await
-        {
-            Ok(AdminReply::Status(status)) => Some(*status),
+        let ask = |endpoint: &String| self.caller.administer(endpoint, self.cluster, request.clone(), timeout);
+        match select_ok(self.endpoints.iter().take(STATUS_RELAYS_MAX).map(ask)).await {
+            Ok((AdminReply::Status(status), _)) => Some(*status),
             _ => None,
         }
     }

@@ -43,14 +43,15 @@ pub struct StatusArgs {
 /// [`Failure`] if no node replies.
 pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: Output) -> Result<Exit, Failure> {
     let view = look(client, timeout).await;
-    let (view, lagging) = match args.check {
+    let (direct, lagging) = match args.check {
         true => await_followers(client, timeout, &view).await,
         false => (view, None),
     };
-    view.check_replies()?;
-    let (view, hidden) = with_hidden_nodes(client, view).await?;
+    direct.check_replies()?;
+    let (view, hidden) = with_hidden_nodes(client, &direct).await?;
     let page = Page {
         shows_all: args.replicas,
+        nodes: direct.nodes.iter().map(|node| NodeRow::of(node, &view)).collect(),
         ..Page::of(&view)
     };
     output.print(&page)?;
@@ -88,12 +89,13 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
 }
 
 /// A leader may seem to be missing only because this program cannot reach it, for example behind a load balancer. So
-/// this asks through another node. Returns the view with these replies, and a warning if there are any.
-async fn with_hidden_nodes(client: &Client, direct: ClusterView) -> Result<(ClusterView, Option<String>), Failure> {
-    if direct.is_ready() {
-        return Ok((direct, None));
+/// this asks through the other nodes. Returns the view with these replies, and a warning if there are any.
+async fn with_hidden_nodes(client: &Client, direct: &ClusterView) -> Result<(ClusterView, Option<String>), Failure> {
+    // The address of a leader that leads to another cluster is a fault, also behind a load balancer.
+    if direct.is_ready() || !direct.foreign.is_empty() {
+        return Ok((direct.clone(), None));
     }
-    let view = direct.completed(&reach(client, &direct)?).await;
+    let view = direct.completed(&reach(client, direct)?).await;
     let replied = view.statuses().map(|status| status.node_id);
     let hidden = Vec::from_iter(replied.filter(|node| !direct.has_replied(*node)));
     let warning = (!hidden.is_empty()).then(|| {

@@ -206,7 +206,7 @@ impl ClusterView {
         }
     }
 
-    /// The same view with the status of the nodes that did not reply, if the first endpoint of `client` reaches them.
+    /// The same view with the status of the nodes that did not reply, if an endpoint of `client` reaches them.
     pub async fn completed(&self, client: &Client) -> Self {
         let (mut view, administrator) = (self.clone(), client.administrator());
         let complete = async |silent: &mut NodeView| {

@@ -61,4 +61,13 @@ def test_the_status_finds_leaders_that_it_cannot_reach(tmp_path):
         status = ["status", "--endpoints", cluster.follower().address]
         output = poll(lambda: kapu(*status, code=None), lambda text: "4 of 4 partitions" in text)
         assert "reaches node 2, 3 only through another node" in output
+        assert output.count("not reachable") == 2
         kapu(*status, "--check", code=1)
+
+
+def test_the_status_fails_if_the_address_of_a_leader_belongs_to_another_cluster(tmp_path):
+    (tmp_path / "other").mkdir()
+    other = Cluster(tmp_path / "other", [])
+    # The other cluster starts last, because a new node checks its address.
+    with Cluster(tmp_path, ["--priority", 0], ["--advertise", other.addresses[0]]) as cluster, other:
+        assert "belongs to another cluster" in kapu("status", "--endpoints", cluster.follower().address, code=1)
