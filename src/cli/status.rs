@@ -91,7 +91,7 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
 /// A leader may seem to be missing only because this program cannot reach it, for example behind a load balancer. So
 /// this asks through the other nodes. Returns the view with these replies, and a warning if there are any.
 async fn with_hidden_nodes(client: &Client, direct: &ClusterView) -> Result<(ClusterView, Option<String>), Failure> {
-    // The address of a leader that leads to another cluster is a fault, also behind a load balancer.
+    // If an address belongs to another cluster, that is a fault, also behind a load balancer. It must not be hidden.
     if direct.is_ready() || !direct.foreign.is_empty() {
         return Ok((direct.clone(), None));
     }

@@ -20,8 +20,6 @@ pub const QUEUED_CALLS_RESERVED: usize = 8;
 pub const BREAK_ROUNDS: usize = 32;
 /// After this time, the rest of these rounds is skipped. So other tasks cannot starve the bursts.
 pub const BREAK_ROUNDS_TIME_MAX: Duration = Duration::from_millis(100);
-/// The maximum number of watchers that run in one round of the scheduler. It fits into the queue of one tokio thread.
-pub const WATCHERS_PER_ROUND: usize = 128;
 /// A node logs a warning if a burst of calls has waited for this time.
 pub const BURST_WAIT_WARNING: Duration = Duration::from_secs(1);
 /// How long a connection with a burst, or of a stranger, stops reading so that queued calls can run. After a mere
@@ -84,6 +82,8 @@ pub const WATCHED_PARTITIONS_MAX: usize = 16 * 1024;
 /// [`WATCHERS_MAX_DEFAULT`](super::WATCHERS_MAX_DEFAULT) places of a partition. Closed ones still can: each keeps its
 /// place at the leader for up to 6 s.
 pub const WATCH_WEIGHT_MIN: u32 = 16;
+/// The maximum number of watchers that run in one round of the scheduler. It fits into the queue of one tokio thread.
+pub const WATCHERS_PER_ROUND: usize = 128;
 /// The maximum number of requests in progress in one stream of Kahuna or etcd. At the limit, the stream is not read.
 pub const STREAM_REQUESTS_MAX: usize = 256;
 /// The minimum age of a slow keep-alive of etcd, and the interval of its checks. See `api/etcd/keep_alives.rs`.

@@ -21,8 +21,8 @@ pub fn warn_of_low_limit(state_bytes_max: usize) {
     }
 }
 
-/// The lowest memory limit of these control groups of Linux and of their parents. In a container, the own group may be
-/// at `root`, although its path is longer.
+/// The lowest memory limit of these control groups of Linux and of their parents. In a container, the path of a group
+/// may not exist. Its limit is then at `root`.
 fn lowest_limit(groups: &str, root: &Path) -> Option<u64> {
     let limit_of = |line: &str| {
         let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
