@@ -49,11 +49,9 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
     };
     direct.check_replies()?;
     let (view, hidden) = with_hidden_nodes(client, &direct).await?;
-    let page = Page {
-        shows_all: args.replicas,
-        nodes: direct.nodes.iter().map(|node| NodeRow::of(node, &view)).collect(),
-        ..Page::of(&view)
-    };
+    let mut page = Page::of(&view);
+    page.shows_all = args.replicas;
+    page.add_errors_of(&direct);
     output.print(&page)?;
     let mut warnings = node_warnings(&view);
     warnings.extend(view.statuses().find_map(|status| status.pause_warning()));
@@ -238,6 +236,13 @@ impl Page {
                 .collect(),
             shows_all: true,
             nodes: view.nodes.iter().map(|node| NodeRow::of(node, view)).collect(),
+        }
+    }
+
+    /// A node that has replied only through another node counts as not reachable, but its row keeps its status.
+    fn add_errors_of(&mut self, direct: &ClusterView) {
+        for (row, node) in self.nodes.iter_mut().zip(&direct.nodes) {
+            (row.reachable, row.error) = (node.state.is_ok(), node.state.as_ref().err().cloned());
         }
     }
 

@@ -206,7 +206,8 @@ impl ClusterView {
         }
     }
 
-    /// The same view with the status of the nodes that did not reply, if an endpoint of `client` reaches them.
+    /// The same view with the status of the nodes that did not reply, if an endpoint of `client` reaches them. The
+    /// nodes keep their order.
     pub async fn completed(&self, client: &Client) -> Self {
         let (mut view, administrator) = (self.clone(), client.administrator());
         let complete = async |silent: &mut NodeView| {

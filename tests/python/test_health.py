@@ -6,7 +6,7 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
-from nodes import TIMEOUT, Cluster, free_address, kapu, poll
+from nodes import PARTITIONS, TIMEOUT, Cluster, free_address, kapu, poll
 
 
 def test_a_follower_is_live_and_ready(follower):
@@ -63,6 +63,8 @@ def test_the_status_finds_leaders_that_it_cannot_reach(tmp_path):
         assert "reaches node 2, 3 only through another node" in output
         assert output.count("not reachable") == 2
         kapu(*status, "--check", code=1)
+        # Symptom: the replicas of these nodes were missing, so the table showed no leader.
+        poll(lambda: kapu(*status, "--replicas", code=None), lambda text: text.count(" leader  ") == PARTITIONS + 1)
 
 
 def test_the_status_fails_if_the_address_of_a_leader_belongs_to_another_cluster(tmp_path):
