@@ -306,3 +306,47 @@ fn next_endpoint(asked: &str, error: &AdminError) -> Option<String> {
         _ => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+    use crate::clock::paused;
+
+    /// The name of an endpoint says how it answers the request for the status of another node.
+    struct Relays;
+
+    impl AdminCaller for Relays {
+        fn administer(
+            &self,
+            endpoint: &str,
+            _: ClusterId,
+            _: AdminRequest,
+            _: Duration,
+        ) -> BoxFuture<'static, Result<AdminReply, AdminError>> {
+            match endpoint {
+                "replies" => Box::pin(ready(Ok(AdminReply::Status(Box::default())))),
+                "hangs" => Box::pin(pending()),
+                _ => Box::pin(ready(Err(AdminError::Refused("it is cut off".to_owned())))),
+            }
+        }
+
+        fn status(&self, _: &str, _: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
+            Box::pin(pending())
+        }
+    }
+
+    async fn finds_status_through(endpoints: &[&str]) -> bool {
+        let endpoints = endpoints.iter().map(ToString::to_string).collect();
+        let administrator = Administrator::new(Arc::new(Relays), paused::clock(), endpoints);
+        administrator.status_of(NodeId(9)).await.is_some()
+    }
+
+    /// Symptom: `kapu status` asked only the first node, which was the one that was cut off.
+    #[tokio::test(start_paused = true)]
+    async fn the_status_of_a_node_is_requested_through_the_first_three_endpoints() {
+        assert!(finds_status_through(&["refuses", "hangs", "replies"]).await);
+        assert!(!finds_status_through(&["refuses", "refuses", "refuses", "replies"]).await);
+    }
+}
