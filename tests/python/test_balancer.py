@@ -10,13 +10,16 @@ import subprocess
 import pytest
 import requests
 
-from nodes import LONG_MS, ROOT, TIMEOUT, free_address, poll
+from nodes import LONG_MS, ROOT, TIMEOUT, free_address, kapu, poll
+from secure import SecureCluster
+
+OPERATIONS = (ROOT / "OPERATIONS.md").read_text()
 
 pytestmark = pytest.mark.skipif(not shutil.which("haproxy"), reason="haproxy is not installed")
 
 
 def configuration(cluster, address):
-    documented = re.search(r"^listen kapu\n[^`]*", (ROOT / "OPERATIONS.md").read_text(), re.MULTILINE)[0]
+    documented = re.search(r"^listen kapu\n[^`]*", OPERATIONS, re.MULTILINE)[0]
     text = documented.replace("127.0.0.1:2080", address)
     text = text.replace("6e958e6be07b5f0d", cluster.nodes[0].status()["cluster_id"])
     *settings, server = text.splitlines()
@@ -24,21 +27,33 @@ def configuration(cluster, address):
     return "\n".join([*settings, *servers, ""])
 
 
-def is_listening(url):
+def with_tls(text):
+    server, bind = (re.search(f"`({start} [^`]*)`", OPERATIONS)[1] for start in ("check ssl", "ssl crt"))
+    return re.sub("bind .*", rf"\g<0> {bind}", text.replace("check proto h2", server))
+
+
+def probe(url, **options):
+    """The status of a health check, or None if the balancer does not listen yet."""
     with contextlib.suppress(requests.ConnectionError):
-        return requests.get(f"{url}/livez", timeout=TIMEOUT).ok
+        return requests.get(f"{url}/livez", timeout=TIMEOUT, **options).status_code
+
+
+@contextlib.contextmanager
+def haproxy(folder, text):
+    (folder / "haproxy.cfg").write_text(text)
+    with subprocess.Popen(["haproxy", "-db", "-f", "haproxy.cfg"], cwd=folder) as process:
+        try:
+            yield
+        finally:
+            process.kill()
 
 
 @pytest.fixture
 def url(cluster, tmp_path):
-    address, file = free_address(), tmp_path / "haproxy.cfg"
-    file.write_text(configuration(cluster, address))
-    with subprocess.Popen(["haproxy", "-db", "-f", file]) as process:
-        try:
-            poll(lambda: is_listening(f"http://{address}"))
-            yield f"http://{address}"
-        finally:
-            process.kill()
+    address = free_address()
+    with haproxy(tmp_path, configuration(cluster, address)):
+        poll(lambda: probe(f"http://{address}") == 200)
+        yield f"http://{address}"
 
 
 def test_a_waiter_that_disconnects_leaves_the_line(follower, url, name):
@@ -67,3 +82,23 @@ def test_calls_avoid_a_dead_node_before_its_health_check_fails(follower, url):
     """Symptom: each stop of a node failed a third of the calls for 5 s."""
     follower.kill()
     assert [requests.get(f"{url}/livez", timeout=TIMEOUT).status_code for _ in range(6)] == [200] * 6
+
+
+def test_with_tls_a_caller_needs_its_own_token_and_a_revoked_node_gets_no_calls(tmp_path):
+    with SecureCluster(tmp_path, ["--open-probes"]) as cluster:
+        user, address, node = cluster.with_token("user", 'use = [""]'), free_address(), cluster.nodes[0]
+        # For the test, the balancer has the certificate of the node.
+        pair = [(node.tls_dir / name).read_text() for name in ("tls.crt", "tls.key")]
+        (cluster.certs / "FILE").write_text("".join(pair))
+        url, text = f"https://{address}", with_tls(configuration(cluster, address))
+
+        def lock(**options):
+            body = {"resource": "name", "owner": "a", "ttl_ms": LONG_MS}
+            return requests.post(f"{url}/v1/lock", json=body, timeout=TIMEOUT, **user.options | options).status_code
+
+        with haproxy(cluster.certs, text):
+            poll(lambda: probe(url, **user.options) == 200)
+            assert (lock(), lock(headers={})) == (200, 401)
+        kapu("certs", "revoke", cluster.certs, "node-1")
+        with haproxy(cluster.certs, text):
+            assert poll(lambda: probe(url, **user.options)) == 503
