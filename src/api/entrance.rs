@@ -230,7 +230,11 @@ impl Entrance {
             audit::requested(&request, &self.identity(), permitted.is_ok());
         }
         permitted?;
-        self.port.backend.administer(request).await
+        match request {
+            // The backend does not know the findings.
+            AdminRequest::Status(node) if node == self.node() => Ok(AdminReply::Status(Box::new(self.status()))),
+            request => self.port.backend.administer(request).await,
+        }
     }
 
     /// As [`Port::check_cluster`].

@@ -7,6 +7,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
 from nodes import PARTITIONS, TIMEOUT, Cluster, free_address, kapu, poll
+from secure import SecureCluster
 
 
 def test_a_follower_is_live_and_ready(follower):
@@ -73,3 +74,12 @@ def test_the_status_fails_if_the_address_of_a_leader_belongs_to_another_cluster(
     # The other cluster starts last, because a new node checks its address.
     with Cluster(tmp_path, ["--priority", 0], ["--advertise", other.addresses[0]]) as cluster, other:
         assert "belongs to another cluster" in kapu("status", "--endpoints", cluster.follower().address, code=1)
+
+
+def test_a_status_through_another_node_has_the_warnings_of_its_node(tmp_path):
+    """Symptom: it had none, also on the web page, and the nodes seemed to differ in their files."""
+    with SecureCluster(tmp_path, ["--priority", 0], ["--advertise", free_address()]) as cluster:
+        first, hidden = cluster.follower(), cluster.nodes[1]
+        (hidden.tls_dir / "ca.crl").write_text("damaged")
+        output = poll(lambda: cluster.admin.run(first, "status", code=None), lambda text: "node 2: " in text)
+        assert "differ in their" not in output
