@@ -20,8 +20,8 @@ use crate::types::{ClusterId, NodeId, PartitionId};
 const PAUSE: Duration = Duration::from_millis(50);
 /// The number of partitions that check a removal at the same time.
 const CHECKS_AT_ONCE: usize = 64;
-/// The maximum number of nodes that are asked for the status of another node.
-const STATUS_RELAYS_MAX: usize = 3;
+/// The number of parallel requests for the status of a node through other nodes.
+const STATUS_RELAYS: usize = 3;
 /// The timeout of one attempt.
 const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// The timeout of a status request.
@@ -111,11 +111,12 @@ impl Administrator {
         join_all(self.endpoints.iter().map(request)).await
     }
 
-    /// Requests the status of `node` through several endpoints in parallel, with one attempt at each.
+    /// Requests the status of `node` through several endpoints in parallel. If there are few, each gets several
+    /// requests: it may be a load balancer, and one of its nodes may be cut off.
     pub async fn status_of(&self, node: NodeId) -> Option<NodeStatus> {
         let (request, timeout) = (AdminRequest::Status(node), self.timeout.min(STATUS_TIMEOUT_MAX));
         let ask = |endpoint: &String| self.caller.administer(endpoint, self.cluster, request.clone(), timeout);
-        match select_ok(self.endpoints.iter().take(STATUS_RELAYS_MAX).map(ask)).await {
+        match select_ok(self.endpoints.iter().cycle().take(STATUS_RELAYS).map(ask)).await {
             Ok((AdminReply::Status(status), _)) => Some(*status),
             _ => None,
         }
@@ -310,12 +311,16 @@ fn next_endpoint(asked: &str, error: &AdminError) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use std::future::{pending, ready};
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
     use crate::clock::paused;
 
     /// The name of an endpoint says how it answers the request for the status of another node.
-    struct Relays;
+    #[derive(Default)]
+    struct Relays {
+        requests: AtomicUsize,
+    }
 
     impl AdminCaller for Relays {
         fn administer(
@@ -325,9 +330,9 @@ mod tests {
             _: AdminRequest,
             _: Duration,
         ) -> BoxFuture<'static, Result<AdminReply, AdminError>> {
-            match endpoint {
-                "replies" => Box::pin(ready(Ok(AdminReply::Status(Box::default())))),
-                "hangs" => Box::pin(pending()),
+            match (endpoint, self.requests.fetch_add(1, Ordering::Relaxed)) {
+                ("replies", _) | ("refuses once", 1..) => Box::pin(ready(Ok(AdminReply::Status(Box::default())))),
+                ("hangs", _) => Box::pin(pending()),
                 _ => Box::pin(ready(Err(AdminError::Refused("it is cut off".to_owned())))),
             }
         }
@@ -339,7 +344,7 @@ mod tests {
 
     async fn finds_status_through(endpoints: &[&str]) -> bool {
         let endpoints = endpoints.iter().map(ToString::to_string).collect();
-        let administrator = Administrator::new(Arc::new(Relays), paused::clock(), endpoints);
+        let administrator = Administrator::new(Arc::new(Relays::default()), paused::clock(), endpoints);
         administrator.status_of(NodeId(9)).await.is_some()
     }
 
@@ -348,5 +353,11 @@ mod tests {
     async fn the_status_of_a_node_is_requested_through_the_first_three_endpoints() {
         assert!(finds_status_through(&["refuses", "hangs", "replies"]).await);
         assert!(!finds_status_through(&["refuses", "refuses", "refuses", "replies"]).await);
+    }
+
+    /// Symptom: behind a load balancer with a node that was cut off, each third `kapu status` missed leaders.
+    #[tokio::test(start_paused = true)]
+    async fn a_single_endpoint_gets_several_requests() {
+        assert!(finds_status_through(&["refuses once"]).await);
     }
 }
