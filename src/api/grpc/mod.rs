@@ -3,6 +3,7 @@
 mod cluster;
 mod failure;
 mod lock;
+mod peer_replies;
 mod pipeline;
 
 use std::time::Duration;

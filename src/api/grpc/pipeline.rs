@@ -9,16 +9,16 @@
 //! Requests that wait for locks or events do not count as in progress: otherwise they could block the request that
 //! frees the lock. They have a limit of their own, above which they are refused.
 
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::task::coop;
 use tokio_stream::Stream;
 use tonic::{Status, Streaming};
 
 use super::check_owner;
+use super::peer_replies::PeerReplies;
 use crate::api::backend::DROPPED;
 use crate::api::entrance::{Answered, Entrance};
 use crate::api::forced::Notices;
@@ -57,6 +57,8 @@ pub(super) struct Pipeline {
     /// cluster.
     cluster: ClusterId,
     ready: mpsc::UnboundedReceiver<QueuedReply>,
+    /// Stays empty in the pipeline of a client.
+    peer_replies: PeerReplies<QueuedReply>,
     notices: Notices,
     reply_queue: ReplyQueue,
     /// Runs the requests that may be forwarded; `None` until the first one. Each puts its reply into the queue.
@@ -157,6 +159,7 @@ impl Pipeline {
             is_stopped: false,
             cluster: ClusterId::default(),
             ready,
+            peer_replies: PeerReplies::new(|reply| reply.kind == Kind::Watching),
             notices,
             reply_queue,
             forwards: None,
@@ -228,11 +231,9 @@ impl Pipeline {
         }
     }
 
-    /// tokio lets a task receive 128 messages, and then runs all other tasks. The stream of another node is exempt,
-    /// because it serves many clients. Otherwise they would get 128 replies while the local clients get thousands.
     fn poll_reply(&mut self, context: &mut Context<'_>) -> Poll<Option<QueuedReply>> {
         match self.entrance.is_peer() {
-            true => pin!(coop::unconstrained(self.ready.recv())).poll(context),
+            true => self.peer_replies.poll_next(&mut self.ready, context),
             false => self.ready.poll_recv(context),
         }
     }
