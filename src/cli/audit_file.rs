@@ -9,17 +9,31 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use rustix::fs::OFlags;
+use rustix::io::Errno;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::lines::Lines;
+use crate::cli::output::note;
 use crate::{audit, limits};
+
+/// The file counts as blocked if one write takes this long.
+const WRITE_TIME_MAX: Duration = Duration::from_secs(5);
 
 static LINES: OnceLock<Arc<Lines>> = OnceLock::new();
 static IS_FAILING: AtomicBool = AtomicBool::new(false);
 
 /// Checks that the file can be written, and returns its writer.
 pub fn start(path: &Path) -> Result<Arc<Lines>, Failure> {
-    open(path).map_err(|error| {
+    if open(path, OFlags::NONBLOCK).is_err_and(|error| Errno::from_io_error(&error) == Some(Errno::NXIO)) {
+        note(format_args!(
+            "waiting for a program that reads the audit log {}",
+            path.display()
+        ));
+    }
+    open(path, OFlags::empty()).map_err(|error| {
         Failure::new(
             Exit::Usage,
             format_args!("cannot open the audit log {}: {error}", path.display()),
@@ -38,9 +52,13 @@ pub fn start(path: &Path) -> Result<Arc<Lines>, Failure> {
     Ok(Arc::clone(LINES.get_or_init(start)))
 }
 
-/// Whether lines were lost at the last write.
-pub fn is_failing() -> bool {
-    IS_FAILING.load(Ordering::Relaxed)
+/// A warning if a write hangs, or if lines were lost at the last write.
+pub fn warning() -> Option<&'static str> {
+    if LINES.get()?.write_time() >= WRITE_TIME_MAX {
+        return Some("a write to its audit log hangs, so a stop would lose lines; check the disk or the reader");
+    }
+    let is_failing = IS_FAILING.load(Ordering::Relaxed);
+    is_failing.then_some("its audit log loses lines; see its log")
 }
 
 /// Call this at the end of the program.
@@ -48,13 +66,17 @@ pub fn flush() {
     if let Some(lines) = LINES.get() {
         // The number of lost lines is written only with another line.
         audit::record!(audit::NOW, "stopped", pid = std::process::id());
-        lines.flush();
+        if !lines.flush() {
+            tracing::error!("the audit log has lost its last lines, because its disk or its reader is too slow");
+        }
     }
 }
 
 #[expect(clippy::disallowed_methods, reason = "the file is not in the data directory")]
-fn open(path: &Path) -> io::Result<File> {
-    OpenOptions::new().create(true).append(true).mode(0o640).open(path)
+fn open(path: &Path, flags: OFlags) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.create(true).append(true).mode(0o640);
+    options.custom_flags(flags.bits().cast_signed()).open(path)
 }
 
 struct AuditFile {
@@ -89,7 +111,7 @@ impl AuditFile {
 
     /// Leaves no half line behind if the disk is full.
     fn append(&self, lines: &[u8]) -> io::Result<()> {
-        let mut file = open(&self.path)?;
+        let mut file = open(&self.path, OFlags::empty())?;
         let length = file.metadata()?.len();
         file.write_all(lines).inspect_err(|_| drop(file.set_len(length)))
     }

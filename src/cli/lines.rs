@@ -5,6 +5,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::cli::exit::Exit;
+use crate::clock::{Clock as _, SystemClock};
 use crate::env::THREAD_LIMIT_ADVICE;
 
 /// How long the program waits at its end for lines that are not written yet.
@@ -21,7 +22,8 @@ pub struct Lines {
 #[derive(Default)]
 struct State {
     waiting: Vec<u8>,
-    is_writing: bool,
+    /// The start of the write that is in progress.
+    writing_since: Option<Duration>,
     /// The number of texts that did not fit.
     lost: u64,
 }
@@ -74,17 +76,24 @@ impl Lines {
         let state = self.changed.wait_while(self.state(), is_idle);
         let mut state = state.unwrap_or_else(PoisonError::into_inner);
         let (lines, lost) = (std::mem::take(&mut state.waiting), std::mem::take(&mut state.lost));
-        state.is_writing = true;
+        state.writing_since = Some(SystemClock.now());
         drop(state);
         write(&lines, lost);
-        self.state().is_writing = false;
+        self.state().writing_since = None;
         self.changed.notify_all();
     }
 
-    /// Waits until everything is written, for at most a second.
-    pub fn flush(&self) {
-        let is_busy = |state: &mut State| state.is_writing || !state.waiting.is_empty();
-        let _ = self.changed.wait_timeout_while(self.state(), FLUSH_MAX, is_busy);
+    /// How long the current write has taken so far; zero if there is none.
+    pub fn write_time(&self) -> Duration {
+        let since = self.state().writing_since;
+        since.map_or(Duration::ZERO, |since| SystemClock.now().saturating_sub(since))
+    }
+
+    /// Waits until everything is written, for at most a second. Returns whether that was enough.
+    pub fn flush(&self) -> bool {
+        let is_busy = |state: &mut State| state.writing_since.is_some() || !state.waiting.is_empty();
+        let waited = self.changed.wait_timeout_while(self.state(), FLUSH_MAX, is_busy);
+        !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -109,9 +109,10 @@ struct Reloader {
     /// The text of the access file at the last read, and the text that is in use.
     read: String,
     applied: Option<String>,
-    /// The last warnings about the end of the certificate, and about a missing revocation list.
+    /// The last warnings about the end of the certificate, a missing revocation list, and the audit log.
     expiry_warning: Option<String>,
     list_warning: Option<String>,
+    audit_warning: Option<String>,
 }
 
 impl Reloader {
@@ -173,16 +174,13 @@ impl Reloader {
                 has_refused,
                 "it has refused a new file, and uses the old one; see its log",
             ),
-            (
-                Topic::AuditLog,
-                audit_file::is_failing(),
-                "its audit log loses lines; see its log",
-            ),
         ] {
             self.warnings.set(topic, applies.then_some(text));
         }
         self.warnings
             .set(Topic::CertificateEnds, self.expiry_warning.as_deref());
+        warn_once(audit_file::warning().map(str::to_owned), &mut self.audit_warning);
+        self.warnings.set(Topic::AuditLog, self.audit_warning.as_deref());
         self.warnings.set(Topic::RevocationList, self.list_warning.as_deref());
         let trust = self.tls.as_ref().map(Tls::trust);
         let in_use: String = trust.into_iter().chain(self.applied.clone()).collect();
