@@ -34,6 +34,7 @@ pub mod settings;
 pub mod signals;
 pub mod status;
 pub mod stderr;
+mod variables;
 pub mod view;
 pub mod warnings;
 mod watch;
@@ -44,7 +45,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, Parser, Subcommand};
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::logging::LogFormat;
@@ -326,6 +327,10 @@ pub fn main() -> ExitCode {
 
 fn run(cli: Cli) -> Result<Exit, Failure> {
     let global = cli.global;
+    // A helper has the variables of its parent.
+    if !matches!(cli.command, Command::Helper(_)) {
+        variables::warn_of_misspelt(&Cli::command());
+    }
     // The logs of a node depend on its config file.
     if !matches!(cli.command, Command::Serve(_)) {
         logging::start(global.log_format, logging::FILTER_QUIET, None)?;

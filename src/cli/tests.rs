@@ -1,6 +1,5 @@
 //! Tests of the argument parser.
 
-use clap::CommandFactory;
 use clap::error::ErrorKind;
 
 use super::*;

@@ -8,6 +8,8 @@ use super::{FileError, NODE_NAME_DEFAULT, Tls, file};
 
 /// The beginning of the tokens that kapu creates, so that scanners for secrets find them.
 pub const TOKEN_PREFIX: &str = "kapu_secret_";
+/// The environment variable with the token of a client.
+pub const TOKEN_VARIABLE: &str = "KAPU_TOKEN";
 
 /// A bearer token. `Debug` does not show it.
 #[derive(Clone)]
@@ -69,7 +71,7 @@ impl Credentials {
         let tls = tls_dir
             .map(|folder| Tls::load(folder, node_name.unwrap_or(NODE_NAME_DEFAULT)))
             .transpose()?;
-        let token = variable("KAPU_TOKEN").map(|text| TokenSource::Given(Token::new(&text)));
+        let token = variable(TOKEN_VARIABLE).map(|text| TokenSource::Given(Token::new(&text)));
         match token_file {
             Some(path) => Self { tls, token }.with_token_file(path),
             None => Ok(Self { tls, token }),

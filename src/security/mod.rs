@@ -32,7 +32,7 @@ pub(crate) use authenticator::Authenticated;
 #[cfg(feature = "node")]
 pub use authenticator::{Authenticator, Evidence, Security};
 pub use certificate::Certificate;
-pub use credentials::{Credentials, TOKEN_PREFIX, Token};
+pub use credentials::{Credentials, TOKEN_PREFIX, TOKEN_VARIABLE, Token};
 pub use file::FileError;
 #[cfg(feature = "cli")]
 pub(crate) use file::check_pem_lines;
