@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rustix::fs::{FileType, fstat};
 use serde::Serialize;
 
 use crate::admin::{BackupHeader, BackupPart};
@@ -66,12 +67,7 @@ impl Report for Written {
 /// [`Failure`] if a partition cannot be copied, or if the file cannot be written. Then there is no new file.
 pub async fn run(args: BackupArgs, client: &Client, output: Output) -> Result<Exit, Failure> {
     if args.file == Path::new("-") {
-        if io::stdout().is_terminal() {
-            return Err(Failure::new(
-                Exit::Usage,
-                "a backup is not text; give a file, or redirect stdout",
-            ));
-        }
+        check_stdout().map_err(|reason| Failure::new(Exit::Usage, reason))?;
         note(args.copy_all(client, &mut io::stdout()).await?.text().trim_end());
         return Ok(Exit::Yes);
     }
@@ -80,6 +76,20 @@ pub async fn run(args: BackupArgs, client: &Client, output: Output) -> Result<Ex
         biased;
         _ = signals.next() => Err(Failure::new(Exit::No, "interrupted; no file was written")),
         written = args.write_file(client) => output.print(&written?).and(Ok(Exit::Yes)),
+    }
+}
+
+fn check_stdout() -> Result<(), &'static str> {
+    if io::stdout().is_terminal() {
+        return Err("a backup is not text; give a file, or redirect stdout");
+    }
+    match (fstat(io::stdout()), fstat(io::stderr())) {
+        // `/dev/null` keeps no backup that could be damaged.
+        (Ok(out), _) if FileType::from_raw_mode(out.st_mode) == FileType::CharacterDevice => Ok(()),
+        (Ok(out), Ok(err)) if (out.st_dev, out.st_ino) == (err.st_dev, err.st_ino) => {
+            Err("stderr goes to the same place as stdout, so messages would damage the backup; remove `2>&1`")
+        }
+        _ => Ok(()),
     }
 }
 

@@ -35,6 +35,9 @@ pub enum BadBackup {
     /// The record at this position is wrong.
     #[error("it is damaged after byte {0}; copy it again, or use another backup")]
     Damaged(usize),
+    /// The backup is complete with this length, but the file is longer.
+    #[error("other data follows the end of the backup; `head -c {0} FILE >NEW_FILE` copies only the backup")]
+    TooLong(usize),
 }
 
 /// Encodes the records of one file.
@@ -117,7 +120,11 @@ impl BackupDecoder {
     /// [`BadBackup`].
     pub fn part(&mut self) -> Result<Option<BackupPart>, BadBackup> {
         if self.partitions_left == 0 {
-            return self.rest.is_empty().then_some(None).ok_or(self.damaged());
+            return self
+                .rest
+                .is_empty()
+                .then_some(None)
+                .ok_or(BadBackup::TooLong(self.position()));
         }
         let part: pb::BackupPart = self.record()?;
         self.partitions_left -= u32::from(part.next.is_none());
@@ -125,7 +132,7 @@ impl BackupDecoder {
     }
 
     fn record<M: Message + Default>(&mut self) -> Result<M, BadBackup> {
-        let damaged = self.damaged();
+        let damaged = BadBackup::Damaged(self.position());
         let head = self.rest.try_get_u32_le().ok().zip(self.rest.try_get_u64_le().ok());
         let (length, checksum) = head
             .filter(|(length, _)| *length as usize <= self.rest.len())
@@ -138,8 +145,8 @@ impl BackupDecoder {
         M::decode(payload).map_err(|_| damaged)
     }
 
-    const fn damaged(&self) -> BadBackup {
-        BadBackup::Damaged(self.length - self.rest.len())
+    const fn position(&self) -> usize {
+        self.length - self.rest.len()
     }
 }
 
@@ -238,7 +245,7 @@ mod tests {
             changed[at] ^= 1;
             assert!(decode(&changed).is_err() && decode(&file[..at]).is_err(), "byte {at}");
         }
-        assert_eq!(decode(&file.repeat(2)), Err(BadBackup::Damaged(file.len())));
+        assert_eq!(decode(&file.repeat(2)), Err(BadBackup::TooLong(file.len())));
         records.remove(1);
         assert_eq!(decode(&records.concat()), Err(BadBackup::Damaged(records[0].len())));
     }

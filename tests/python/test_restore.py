@@ -301,3 +301,12 @@ def test_a_node_that_waits_to_join_does_not_start_on_data_that_appears(tmp_path)
         node.start()
         assert joiner.process.wait(TIMEOUT) == 78
         assert "while this node waited to join" in joiner.log.read_text()
+
+
+def test_a_backup_is_not_mixed_with_messages(follower):
+    """Symptom: `kapu backup - >file 2>&1` succeeded, but no such file could be restored."""
+    command = [os.environ["KAPU_BINARY"], "backup", "-", "--endpoints", follower.address]
+    options = {"stderr": subprocess.STDOUT, "env": environment(), "timeout": TIMEOUT}
+    ended = subprocess.run(command, stdout=subprocess.PIPE, **options)
+    assert ended.returncode == 2 and b"remove `2>&1`" in ended.stdout
+    assert subprocess.run(command, stdout=subprocess.DEVNULL, **options).returncode == 0
