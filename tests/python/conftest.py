@@ -17,6 +17,7 @@ def pytest_configure(config):
     if "KAPU_BINARY" not in os.environ:
         raise pytest.UsageError("KAPU_BINARY is not set; run the tests with ci/python")
     os.environ["no_proxy"] = "127.0.0.1"
+    os.environ.pop("KAPU_CLUSTER", None)
     generated = tempfile.TemporaryDirectory()
     config.add_cleanup(generated.cleanup)
     inputs = [f"-I{ROOT}/proto", f"-I{ROOT}/tests/python", "kahuna.proto"]

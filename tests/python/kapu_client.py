@@ -6,7 +6,7 @@
                 storage.write(data, fencing_token=hold.token)
 
 All times are in seconds. Threads may share a client. It needs grpcio, xxhash, and the code that grpcio-tools generates
-from lock.proto, cluster.proto and map.proto.
+from lock.proto, cluster.proto and map.proto. For TLS, give it `credentials=grpc.ssl_channel_credentials(ca, key, crt)`.
 
 Left out: pipelines, watches, sessions and shared locks. Each hold has a thread that sends `Extend`; a program with
 thousands of holds needs `KeepAlive` instead.
@@ -14,8 +14,10 @@ thousands of holds needs `KeepAlive` instead.
 
 import contextlib
 import itertools
+import os
 import random
 import secrets
+import socket
 import threading
 import time
 
@@ -26,12 +28,23 @@ from kapu.v1 import cluster_pb2, cluster_pb2_grpc, lock_pb2, lock_pb2_grpc
 ATTEMPT_MIN, ATTEMPT_MAX = 0.25, 2
 PAUSE_MIN, PAUSE_MAX = 0.005, 0.25
 IGNORE_TIME = 3
-# By default, gRPC waits up to two minutes before it connects to a restarted node.
-CHANNEL_OPTIONS = [("grpc.initial_reconnect_backoff_ms", 100), ("grpc.max_reconnect_backoff_ms", 500)]
+# A waiter that hangs blocks the others for at most this time.
+WAITING_TTL_MAX = 30
+CHANNEL_OPTIONS = [
+    # By default, gRPC waits up to two minutes before it connects to a restarted node.
+    ("grpc.initial_reconnect_backoff_ms", 100),
+    ("grpc.max_reconnect_backoff_ms", 500),
+    # The timeout for a new connection. After it, calls to an address behind a firewall fail at once.
+    ("grpc.min_reconnect_backoff_ms", 2000),
+]
 
 
 class Refused(Exception):
-    """The request is invalid, or a limit is reached."""
+    """The request is invalid or not permitted, or a limit is reached."""
+
+
+class Busy(TimeoutError):
+    """The lock is not free, and the caller did not want to wait."""
 
 
 def now():
@@ -48,9 +61,13 @@ def certain_until(sent, reply):
 
 
 class Client:
-    """The connections to the cluster that more than half of `addresses` belong to."""
+    """The connections to the cluster that more than half of `addresses` belong to.
 
-    def __init__(self, addresses, timeout=10, status_interval=10, credentials=None):
+    The cluster must have the name or the id in `cluster`, or else in the variable KAPU_CLUSTER, if one of them is set.
+    """
+
+    def __init__(self, addresses, timeout=10, status_interval=10, credentials=None, cluster=None):
+        addresses = addresses.split(",") if isinstance(addresses, str) else addresses
         self._credentials = credentials
         self.owner = secrets.token_hex(16).encode()
         self.leaders = {}
@@ -58,9 +75,10 @@ class Client:
         self._timeout = timeout
         self._channels = {}
         self._ignored_until = {}
+        self._last_to_reply = None
         self._turn = itertools.count()
         self._closed = threading.Event()
-        self.status = self._find_cluster()
+        self.status = self._find_cluster(cluster or os.environ.get("KAPU_CLUSTER"))
         threading.Thread(target=self._learn_members, args=[status_interval], daemon=True).start()
 
     def __enter__(self):
@@ -74,28 +92,36 @@ class Client:
         self._closed.set()
 
     def lock(self, name, ttl, timeout):
-        """Waits in line, and returns the hold. Raises TimeoutError or Refused."""
-        deadline = now() + timeout
+        """Waits in line, and returns the hold. Raises TimeoutError or Refused.
+
+        With timeout=math.inf, it waits forever. With timeout=0, it raises Busy if the lock is not free.
+        """
+        waits = timeout > 0
+        method, first_ttl = ("Lock", min(ttl, WAITING_TTL_MAX)) if waits else ("TryLock", ttl)
+        deadline = now() + (timeout if waits else self._timeout)
         acquisition = {"resource": name, "owner": self.owner, "acquisition": 1 + secrets.randbits(63)}
-        request = lock_pb2.LockRequest(**acquisition, ttl_ms=round(ttl * 1000))
+        info = f"{socket.gethostname()}, pid {os.getpid()}"
+        request = lock_pb2.LockRequest(**acquisition, ttl_ms=round(first_ttl * 1000), info=info)
         try:
             while True:
-                sent, reply = self.call("Lock", request, deadline, attempt_max=min(ATTEMPT_MAX, ttl / 3))
+                sent, reply = self.call(method, request, deadline, attempt_max=min(ATTEMPT_MAX, ttl / 3))
                 if reply.outcome == lock_pb2.OUTCOME_LOCKED and now() < certain_until(sent, reply):
-                    return Hold(self, request, sent, reply)
+                    return Hold(self, request, sent, reply, ttl)
+                if reply.outcome == lock_pb2.OUTCOME_BUSY and not waits:
+                    raise Busy(f"{name!r} is not free")
                 if reply.outcome != lock_pb2.OUTCOME_WAITING:
                     self._closed.wait(random.uniform(PAUSE_MIN, PAUSE_MAX))
         except BaseException:
             # The acquisition may have a place in line, or a grant whose reply was lost.
-            self.unlock(lock_pb2.UnlockRequest(**acquisition))
+            self.unlock(lock_pb2.UnlockRequest(**acquisition), first_ttl)
             raise
 
-    def unlock(self, request):
-        """Sends the request until there is a reply; after the timeout of the client, in the background."""
+    def unlock(self, request, ttl):
+        """Sends the request until there is a reply, or the lease is over; after a timeout, in the background."""
 
         def send():
             with contextlib.suppress(TimeoutError, Refused):
-                self.call("Unlock", request, deadline=float("inf"))
+                self.call("Unlock", request, deadline=now() + self._timeout + ttl)
 
         sender = threading.Thread(target=send, daemon=True)
         sender.start()
@@ -103,9 +129,9 @@ class Client:
 
     def call(self, method, request, deadline, attempt_max=ATTEMPT_MAX):
         """Repeats a request until it has an outcome. Returns the start of the successful attempt, and its reply."""
-        partition = partition_of(request.resource, len(self.status.partitions))
+        partition, cause = partition_of(request.resource, len(self.status.partitions)), ""
         for timeout in self._attempts(deadline):
-            address = self._choose_address(self.leaders.get(partition))
+            address = self._choose_address(self.leaders.get(partition), self._last_to_reply)
             send = getattr(lock_pb2_grpc.LockServiceStub(self._channel(address)), method)
             metadata = [("kapu-cluster", f"{self.status.cluster_id:016x}")]
             sent = now()
@@ -113,17 +139,21 @@ class Client:
                 reply, call = send.with_call(request, timeout=min(timeout, attempt_max), metadata=metadata)
             except grpc.RpcError as error:
                 self._handle_failure(error, address, partition)
+                cause = f"; {address}: {error.details()}"
             else:
+                self._last_to_reply = address
                 self.leaders[partition] = dict(call.initial_metadata()).get("kapu-leader-address", address)
                 return sent, reply
-        raise TimeoutError(f"{method} of {request.resource!r} did not succeed in time")
+        raise TimeoutError(f"{method} of {request.resource!r} did not succeed in time{cause}")
 
     def _handle_failure(self, error, address, partition):
         failure = dict(error.trailing_metadata() or ()).get("kapu-failure")
-        if failure in ("invalid-input", "full"):
+        if failure in ("invalid-input", "forbidden", "full"):
             raise Refused(error.details()) from error
         if failure not in ("overloaded", "expired"):
             self.leaders.pop(partition, None)
+            if address == self._last_to_reply:
+                self._last_to_reply = None
         # The majority has confirmed the id of the cluster, so "other-cluster" means that this address is outdated.
         if failure in (None, "stopping", "other-cluster"):
             self._ignored_until[address] = now() + IGNORE_TIME
@@ -136,9 +166,9 @@ class Client:
             self._closed.wait(min(random.uniform(pause / 2, pause), deadline - now()))
             pause = min(2 * pause, PAUSE_MAX)
 
-    def _choose_address(self, leader=None):
+    def _choose_address(self, *preferred):
         members = [node.address for node in self.status.nodes]
-        for group in ([leader], members, self._configured):
+        for group in (*([address] for address in preferred), members, self._configured):
             if usable := [address for address in group if address and self._ignored_until.get(address, 0) < now()]:
                 return usable[next(self._turn) % len(usable)]
         return min(filter(None, members + self._configured), key=self._ignored_until.get)
@@ -151,22 +181,32 @@ class Client:
         return self._channels[address]
 
     def _statuses(self, addresses, timeout):
-        stubs = [cluster_pb2_grpc.ClusterServiceStub(self._channel(address)) for address in addresses]
-        calls = [stub.Status.future(cluster_pb2.StatusRequest(), timeout=timeout) for stub in stubs]
-        statuses = [call.result() for call in calls if call.exception() is None]
-        return [status for status in statuses if status.cluster_id and status.partitions]
+        """Returns the statuses of the nodes that have a cluster, and the errors. Both are by address."""
+        stubs = {address: cluster_pb2_grpc.ClusterServiceStub(self._channel(address)) for address in addresses}
+        request = cluster_pb2.StatusRequest()
+        calls = {address: stub.Status.future(request, timeout=timeout) for address, stub in stubs.items()}
+        errors = {address: call.details() for address, call in calls.items() if call.exception()}
+        statuses = {address: call.result() for address, call in calls.items() if address not in errors}
+        return {address: one for address, one in statuses.items() if one.cluster_id and one.partitions}, errors
 
-    def _find_cluster(self):
+    def _find_cluster(self, wanted):
+        errors = {}
         for timeout in self._attempts(now() + self._timeout):
-            statuses = self._statuses(self._configured, timeout)
-            for status in sorted(statuses, key=lambda status: -status.map_revision):
-                if sum(other.cluster_id == status.cluster_id for other in statuses) > len(self._configured) / 2:
+            statuses, errors = self._statuses(self._configured, timeout)
+            ids = [status.cluster_id for status in statuses.values()]
+            for address, status in sorted(statuses.items(), key=lambda item: -item[1].map_revision):
+                if ids.count(status.cluster_id) > len(self._configured) / 2:
+                    names = [status.cluster, *(f"{id:016x}" for id in [status.cluster_id, *status.predecessors])]
+                    if wanted and wanted not in names:
+                        raise Refused(f"{address} belongs to the cluster {names[0]} ({names[1]}), and not to {wanted}")
+                    self._last_to_reply = address
                     return status
-        raise TimeoutError(f"no majority of {self._configured} names the same cluster; check the addresses")
+        raise TimeoutError(f"no majority of {self._configured} names the same cluster; the errors: {errors}")
 
     def _learn_members(self, interval):
         while not self._closed.wait(interval):
-            for status in self._statuses([self._choose_address()], ATTEMPT_MAX):
+            statuses, _ = self._statuses([self._choose_address()], ATTEMPT_MAX)
+            for status in statuses.values():
                 known = self.status
                 is_current = status.cluster_id == known.cluster_id and status.map_revision >= known.map_revision
                 if is_current or known.cluster_id in status.predecessors:
@@ -176,14 +216,16 @@ class Client:
 class Hold:
     """A granted lock that renews its lease. The event `ended` is set when the lock is lost or released."""
 
-    def __init__(self, client, request, sent, reply):
+    def __init__(self, client, request, sent, reply, ttl):
         self.token = reply.fencing_token
         self.ended = threading.Event()
-        self._client = client
+        self._client, self._ttl = client, ttl
         self._identity = {"resource": request.resource, "owner": request.owner, "fencing_token": self.token}
         self._certain_until = certain_until(sent, reply)
         self._mutex = threading.RLock()
-        threading.Thread(target=self._renew, args=[sent, request.ttl_ms], daemon=True).start()
+        # After a wait with a shorter lease, the first renewal is due at once.
+        due = sent if request.ttl_ms < round(ttl * 1000) else self._renewal_time(sent)
+        threading.Thread(target=self._renew, args=[due], daemon=True).start()
 
     def __enter__(self):
         return self
@@ -200,15 +242,19 @@ class Hold:
 
     def release(self):
         self.ended.set()
-        self._client.unlock(lock_pb2.UnlockRequest(**self._identity))
+        self._client.unlock(lock_pb2.UnlockRequest(**self._identity), self._ttl)
 
-    def _renew(self, sent, ttl_ms):
-        request = lock_pb2.ExtendRequest(**self._identity, ttl_ms=ttl_ms)
+    def _renewal_time(self, sent):
+        return sent + (self._certain_until - sent) / 3
+
+    def _renew(self, due):
+        request = lock_pb2.ExtendRequest(**self._identity, ttl_ms=round(self._ttl * 1000))
         with contextlib.suppress(TimeoutError, Refused):
-            while not self.ended.wait((self._certain_until - sent) / 3 - (now() - sent)):
+            while not self.ended.wait(due - now()):
                 sent, reply = self._client.call("Extend", request, self._certain_until)
                 with self._mutex:
                     if reply.outcome != lock_pb2.OUTCOME_EXTENDED or not self.is_held():
                         break
                     self._certain_until = certain_until(sent, reply)
+                due = self._renewal_time(sent)
         self.ended.set()

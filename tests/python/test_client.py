@@ -2,6 +2,7 @@
 
 import contextlib
 import http.client
+import os
 import re
 import resource
 import threading
@@ -11,7 +12,7 @@ import grpc
 import pytest
 from kapu.v1 import lock_pb2, lock_pb2_grpc
 
-from kapu_client import Client, Refused, partition_of
+from kapu_client import WAITING_TTL_MAX, Busy, Client, Refused, partition_of
 from nodes import LONG_MS, ROOT, TIMEOUT, Cluster, Node, free_address, poll
 
 LONG = LONG_MS / 1000
@@ -85,6 +86,44 @@ def test_the_client_learns_the_leader_from_a_forwarded_reply(cluster, follower, 
 def test_an_invalid_request_is_refused(client):
     with pytest.raises(Refused):
         client.lock("", LONG, TIMEOUT)
+
+
+def test_a_waiter_has_a_short_lease_until_it_gets_the_lock(follower, client, threads, name):
+    """Symptom: a waiter that hung blocked the lock for an hour, and nothing said where it ran."""
+    with client.lock(name, LONG, TIMEOUT):
+        waiting = threads.submit(client.lock, name, LONG, TIMEOUT)
+        [waiter] = poll(lambda: follower.get("/v1/locks", prefix=name, waiting="true").json()["items"])
+        assert waiter["expires_in_ms"] <= WAITING_TTL_MAX * 1000 and str(os.getpid()) in waiter["info"]
+    with waiting.result():
+        poll(lambda: follower.holder(name)["expires_in_ms"] > WAITING_TTL_MAX * 1000)
+
+
+def test_without_a_timeout_a_free_lock_is_granted_and_a_held_one_is_busy(client, name):
+    """Symptom: a free lock timed out, too, so a job never ran."""
+    with client.lock(name, LONG, timeout=0), pytest.raises(Busy):
+        client.lock(name, LONG, timeout=0)
+
+
+def test_the_client_refuses_another_cluster_than_the_named_one(cluster, client, monkeypatch):
+    for wanted in client.status.cluster, cluster.nodes[0].status()["cluster_id"]:
+        Client(",".join(cluster.addresses), TIMEOUT, cluster=wanted).close()
+    monkeypatch.setenv("KAPU_CLUSTER", "0123456789abcdef")
+    with pytest.raises(Refused, match="not to 0123456789abcdef"):
+        Client(cluster.addresses, TIMEOUT)
+
+
+def test_a_missing_permission_is_no_timeout(secure):
+    user = secure.with_certificate("python", 'use = ["billing/"]')
+    files = [(user.folder / name).read_bytes() for name in ("ca.crt", "tls.key", "tls.crt")]
+    with Client(secure.addresses, TIMEOUT, credentials=grpc.ssl_channel_credentials(*files)) as client:
+        client.lock("billing/1", LONG, TIMEOUT).release()
+        with pytest.raises(Refused, match="orders/1"):
+            client.lock("orders/1", LONG, TIMEOUT)
+
+
+def test_an_error_names_its_cause():
+    with pytest.raises(TimeoutError, match="refused|Deadline"):
+        Client([free_address()], timeout=0.5)
 
 
 def test_a_waiter_that_gives_up_leaves_the_line(follower, client, name):
