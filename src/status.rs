@@ -42,7 +42,7 @@ pub enum Topic {
     RefusedFile,
     /// It trusts a CA, but lacks the list of the certificates that this CA has revoked.
     RevocationList,
-    /// Its audit log loses lines.
+    /// Its audit log loses lines, or hangs.
     AuditLog,
     /// Its certificate ends soon.
     CertificateEnds,
@@ -116,6 +116,8 @@ pub struct NodeStatus {
     pub clocks_ahead: Vec<(NodeId, u64)>,
     /// The memory limit for the state of all partitions, in bytes.
     pub state_bytes_max: u64,
+    /// Its election timeout, before slow disks extend it. Zero in earlier versions.
+    pub election_timeout_ms: u64,
 }
 
 impl NodeStatus {

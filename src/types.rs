@@ -349,7 +349,7 @@ pub enum InvalidInput {
 pub enum Full {
     /// The memory limit for all held locks, in bytes.
     #[error(
-        "cannot grant a new lock: the held locks have reached the memory limit of {0} bytes on this node; release locks, use shorter leases, or raise \
+        "cannot grant a new lock: the held locks have reached the memory limit of {0} bytes at the leader; release locks, use shorter leases, or raise \
          --state-bytes-max on every node"
     )]
     Node(u64),

@@ -47,6 +47,34 @@ pub fn shared_address(view: &ClusterView) -> Option<String> {
     ))
 }
 
+/// Warns of a node with a much longer election timeout. All works until a leader fails, but that node then follows the
+/// dead leader for a long time, and refuses its vote.
+pub fn election_timeouts(view: &ClusterView) -> Option<String> {
+    let [(short, fast), (long, slow)] = far_apart(view, |status| status.election_timeout_ms)?;
+    Some(format!(
+        "--election-timeout is {long}ms at node {slow}, but {short}ms at node {fast}. After a failure, elections can wait for \
+         the longer time; give all nodes the same value"
+    ))
+}
+
+/// Warns of a node with a much lower memory limit.
+pub fn memory_limits(view: &ClusterView) -> Option<String> {
+    let [(low, small), (high, large)] = far_apart(view, |status| status.state_bytes_max)?;
+    Some(format!(
+        "--state-bytes-max is {low} bytes at node {small}, but {high} at node {large}. At its limit, node {small} refuses new \
+         locks in the partitions that it leads; give all nodes the same value"
+    ))
+}
+
+/// The lowest and the highest value of a setting, with their nodes, if one is more than twice the other. So a rolling
+/// restart can double or halve it without a warning. Zero means that a node has not reported the setting.
+fn far_apart(view: &ClusterView, setting: impl Fn(&NodeStatus) -> u64) -> Option<[(u64, NodeId); 2]> {
+    let values = view.statuses().map(|status| (setting(status), status.node_id));
+    let values = BTreeSet::from_iter(values.filter(|(value, _)| *value > 0));
+    let (lowest, highest) = (*values.first()?, *values.last()?);
+    (highest.0 > lowest.0.saturating_mul(2)).then_some([lowest, highest])
+}
+
 /// The most urgent warning about where the replicas are. A cluster of one node gets none.
 pub fn about_placement(view: &ClusterView) -> Option<String> {
     let few_voters = few_voters(view).filter(|_| view.members().count() > 1);
@@ -245,6 +273,20 @@ mod tests {
                 .contains("on node 2. ")
         );
         assert_eq!(needed_nodes(&view(Role::Leader, [""; 3])), None);
+    }
+
+    #[test]
+    fn a_setting_is_reported_if_it_differs_by_more_than_a_factor_of_two() {
+        for (second, is_reported) in [(0, false), (199, true), (200, false), (800, false), (801, true)] {
+            let answer = |(node, value)| {
+                let mut status = status(node, &[]);
+                (status.election_timeout_ms, status.state_bytes_max) = (value, value);
+                (format!("h{node}:1"), Ok(status))
+            };
+            let view = ClusterView::of([(1, 400), (2, second)].map(answer).into());
+            let warnings = [election_timeouts(&view), memory_limits(&view)];
+            assert_eq!(warnings.map(|text| text.is_some()), [is_reported; 2], "{second}");
+        }
     }
 
     /// Symptom: the first node of a new cluster was started, and `kapu status` pointed to `kapu recover`.

@@ -2,7 +2,7 @@
 //!
 //! The exit code is 0 if every partition has a leader, 1 if not, and 69 if no node replies. With `--check`, it is 0
 //! only if all nodes take part, are up to date, and have no warning.
-//! Advice on the placement of replicas does not count.
+//! Advice on the placement of replicas and on memory limits does not count.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -57,11 +57,13 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
     warnings.extend(view.statuses().find_map(|status| status.pause_warning()));
     warnings.extend(advice::unreached_nodes(&view));
     warnings.extend(advice::shared_address(&view));
+    warnings.extend(advice::election_timeouts(&view));
     warnings.extend(lagging.into_iter().chain(hidden));
     warnings
         .iter()
         .chain(&advice::needed_nodes(&view))
         .chain(&advice::about_placement(&view))
+        .chain(&advice::memory_limits(&view))
         .chain(&advice::upgrade(&view))
         .chain(&advice::time_ahead(&view, SystemClock.wall()))
         .for_each(note);
@@ -254,6 +256,7 @@ impl Page {
         ];
         for row in &self.nodes {
             let state = match (&row.error, &row.waits_for) {
+                (Some(error), _) if row.version.is_some() => format!("up, but not reachable from here: {error}"),
                 (Some(error), _) => format!("not reachable: {error}"),
                 (None, Some(reason)) => format!("up, but {reason}"),
                 (None, None) if row.disk_is_slow => format!("up, but {SLOW_DISK_WARNING}"),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::clock::millis;
 use crate::config::NodeConfig;
 use crate::error::NotLeader;
 use crate::map::ClusterMap;
@@ -332,6 +333,7 @@ impl NodeHandle {
             partitions: Vec::new(),
             clocks_ahead: inbound.clocks_ahead(),
             state_bytes_max: config.state_bytes_max as u64,
+            election_timeout_ms: millis(config.election_timeout()),
         }
     }
 }

@@ -66,6 +66,7 @@ pub fn encode_status(status: NodeStatus) -> pb::StatusReply {
             .map(clock_ahead)
             .collect(),
         state_bytes_max: status.state_bytes_max,
+        election_timeout_ms: status.election_timeout_ms,
     }
 }
 
@@ -145,6 +146,7 @@ pub fn decode_status(reply: pb::StatusReply) -> Result<NodeStatus, DecodeError> 
             .map(|clock| (NodeId(clock.node_id), clock.by_ms))
             .collect(),
         state_bytes_max: reply.state_bytes_max,
+        election_timeout_ms: reply.election_timeout_ms,
         version: reply.version,
         log_engine: reply.log_engine,
         disk_is_slow: reply.disk_is_slow,

@@ -62,7 +62,7 @@ def test_the_status_finds_leaders_that_it_cannot_reach(tmp_path):
         status = ["status", "--endpoints", cluster.follower().address]
         output = poll(lambda: kapu(*status, code=None), lambda text: "4 of 4 partitions" in text)
         assert "reaches node 2, 3 only through another node" in output
-        assert output.count("not reachable") == 2
+        assert output.count("up, but not reachable from here") == 2
         kapu(*status, "--check", code=1)
         # Symptom: the replicas of these nodes were missing, so the table showed no leader.
         poll(lambda: kapu(*status, "--replicas", code=None), lambda text: text.count(" leader  ") == PARTITIONS + 1)
@@ -83,3 +83,10 @@ def test_a_status_through_another_node_has_the_warnings_of_its_node(tmp_path):
         (hidden.tls_dir / "ca.crl").write_text("damaged")
         output = poll(lambda: cluster.admin.run(first, "status", code=None), lambda text: "node 2: " in text)
         assert "differ in their" not in output
+
+
+def test_the_check_fails_if_one_node_has_a_much_longer_election_timeout(tmp_path):
+    """Symptom: all looked well, until another node failed, and its partitions had no leader for 46 s."""
+    with Cluster(tmp_path, ["--election-timeout", "900ms"], []) as cluster:
+        output = kapu("status", "--check", "--endpoints", cluster.addresses[0], code=1)
+        assert "--election-timeout is 900ms at node 1, but 400ms at node 2" in output

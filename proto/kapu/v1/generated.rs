@@ -2132,6 +2132,9 @@ pub struct StatusReply {
     /// Whether the node avoids leading, because its disk is much slower than those of most nodes.
     #[prost(bool, tag = "28")]
     pub disk_is_slow: bool,
+    /// The value of --election-timeout; zero in earlier versions.
+    #[prost(uint64, tag = "29")]
+    pub election_timeout_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Warning {

@@ -91,6 +91,7 @@ fn status(partitions: u32) -> NodeStatus {
         system: Some(partition(limits::PARTITIONS_MAX)),
         clocks_ahead: nodes(limits::STATUS_NODES_MAX).map(|node| (node, u64::MAX)).collect(),
         state_bytes_max: u64::MAX,
+        election_timeout_ms: u64::MAX,
         version: "0.1.0".to_owned(),
     }
 }
