@@ -47,17 +47,30 @@ pub fn shared_address(view: &ClusterView) -> Option<String> {
     ))
 }
 
-/// Warns of a node with a much longer election timeout. All works until a leader fails, but that node then follows the
-/// dead leader for a long time, and refuses its vote.
+/// Names the nodes that have replied only through another node.
+pub fn hidden_nodes(view: &ClusterView) -> Option<String> {
+    let hidden = view.nodes.iter().filter(|node| node.direct_error.is_some());
+    let hidden = Vec::from_iter(hidden.filter_map(|node| node.node));
+    (!hidden.is_empty()).then(|| {
+        format!(
+            "this program reaches node {} only through another node. Unless your clients use a load balancer, check \
+             the addresses in the table, and the firewalls",
+            list_nodes(&hidden)
+        )
+    })
+}
+
+/// Names a node with a much longer election timeout. After a leader fails, such a node refuses to vote until its own
+/// timeout has passed.
 pub fn election_timeouts(view: &ClusterView) -> Option<String> {
-    let [(short, fast), (long, slow)] = far_apart(view, |status| status.election_timeout_ms)?;
+    let [(short, node_of_short), (long, node_of_long)] = far_apart(view, |status| status.election_timeout_ms)?;
     Some(format!(
-        "--election-timeout is {long}ms at node {slow}, but {short}ms at node {fast}. After a failure, elections can wait for \
-         the longer time; give all nodes the same value"
+        "--election-timeout is {long}ms at node {node_of_long}, but {short}ms at node {node_of_short}. After a failure, \
+         elections can wait for the longer time; give all nodes the same value"
     ))
 }
 
-/// Warns of a node with a much lower memory limit.
+/// Names a node with a much lower memory limit.
 pub fn memory_limits(view: &ClusterView) -> Option<String> {
     let [(low, small), (high, large)] = far_apart(view, |status| status.state_bytes_max)?;
     Some(format!(

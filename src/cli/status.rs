@@ -18,7 +18,7 @@ use crate::clock::{Clock as _, SystemClock};
 use crate::config::LogEngine;
 use crate::limits;
 use crate::status::{PartitionStatus, SLOW_DISK_WARNING};
-use crate::types::{NodeId, list_nodes};
+use crate::types::NodeId;
 
 /// How long `--check` waits for followers that lack committed entries. It covers two slow syncs of 1 s.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
@@ -29,7 +29,8 @@ const CATCH_UP_POLL: Duration = Duration::from_millis(100);
 #[derive(Debug, clap::Args)]
 pub struct StatusArgs {
     /// Also exit with 1 if a node does not reply or does not take part in its cluster, unless it is drained; if it has
-    /// a warning; or if it still lacks committed entries after 3s. A slow disk does not count
+    /// a warning; if its election timeout is more than twice that of another node; or if it still lacks committed
+    /// entries after 3s. A slow disk does not count
     #[arg(long)]
     check: bool,
     /// Show each replica of each partition [default: only partitions without a leader]
@@ -43,22 +44,25 @@ pub struct StatusArgs {
 /// [`Failure`] if no node replies.
 pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: Output) -> Result<Exit, Failure> {
     let view = look(client, timeout).await;
-    let (direct, lagging) = match args.check {
+    let (mut view, lagging) = match args.check {
         true => await_followers(client, timeout, &view).await,
         false => (view, None),
     };
-    direct.check_replies()?;
-    let (view, hidden) = with_hidden_nodes(client, &direct).await?;
+    view.check_replies()?;
+    // An address that belongs to another cluster is a fault, even if the node can be reached in another way.
+    if view.foreign.is_empty() {
+        view = view.completed(&reach(client, &view)?).await;
+    }
     let mut page = Page::of(&view);
     page.shows_all = args.replicas;
-    page.add_errors_of(&direct);
     output.print(&page)?;
     let mut warnings = node_warnings(&view);
     warnings.extend(view.statuses().find_map(|status| status.pause_warning()));
     warnings.extend(advice::unreached_nodes(&view));
     warnings.extend(advice::shared_address(&view));
     warnings.extend(advice::election_timeouts(&view));
-    warnings.extend(lagging.into_iter().chain(hidden));
+    warnings.extend(lagging);
+    warnings.extend(advice::hidden_nodes(&view));
     warnings
         .iter()
         .chain(&advice::needed_nodes(&view))
@@ -86,26 +90,6 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
     }
     let is_well = view.is_ready() && (!args.check || warnings.is_empty());
     Ok(if is_well { Exit::Yes } else { Exit::No })
-}
-
-/// A leader may seem to be missing only because this program cannot reach it, for example behind a load balancer. So
-/// this asks through the other nodes. Returns the view with these replies, and a warning if there are any.
-async fn with_hidden_nodes(client: &Client, direct: &ClusterView) -> Result<(ClusterView, Option<String>), Failure> {
-    // If an address belongs to another cluster, that is a fault, also behind a load balancer. It must not be hidden.
-    if direct.is_ready() || !direct.foreign.is_empty() {
-        return Ok((direct.clone(), None));
-    }
-    let view = direct.completed(&reach(client, direct)?).await;
-    let replied = view.statuses().map(|status| status.node_id);
-    let hidden = Vec::from_iter(replied.filter(|node| !direct.has_replied(*node)));
-    let warning = (!hidden.is_empty()).then(|| {
-        format!(
-            "this program reaches node {} only through another node. Unless your clients use a load balancer, check \
-             the addresses in the table, and the firewalls",
-            list_nodes(&hidden)
-        )
-    });
-    Ok((view, warning))
 }
 
 /// Under load, followers always lack the latest entries. So this waits a moment until all have what was committed in
@@ -168,6 +152,9 @@ struct NodeRow {
     node: Option<u64>,
     address: String,
     reachable: bool,
+    /// It has replied only through another node.
+    #[serde(skip)]
+    is_hidden: bool,
     /// It has no replicas, and may be stopped.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     drained: bool,
@@ -241,13 +228,6 @@ impl Page {
         }
     }
 
-    /// A node that has replied only through another node counts as not reachable, but its row keeps its status.
-    fn add_errors_of(&mut self, direct: &ClusterView) {
-        for (row, node) in self.nodes.iter_mut().zip(&direct.nodes) {
-            (row.reachable, row.error) = (node.state.is_ok(), node.state.as_ref().err().cloned());
-        }
-    }
-
     fn node_table(&self) -> String {
         let mut rows = vec![
             ["NODE", "ADDRESS", "VERSION", "LOCK MEMORY", "STATE"]
@@ -256,7 +236,7 @@ impl Page {
         ];
         for row in &self.nodes {
             let state = match (&row.error, &row.waits_for) {
-                (Some(error), _) if row.version.is_some() => format!("up, but not reachable from here: {error}"),
+                (Some(error), _) if row.is_hidden => format!("up, but not reachable from here: {error}"),
                 (Some(error), _) => format!("not reachable: {error}"),
                 (None, Some(reason)) => format!("up, but {reason}"),
                 (None, None) if row.disk_is_slow => format!("up, but {SLOW_DISK_WARNING}"),
@@ -340,14 +320,16 @@ impl Page {
 impl NodeRow {
     fn of(view: &NodeView, cluster: &ClusterView) -> Self {
         let status = view.state.clone().unwrap_or_default();
+        let error = view.state.as_ref().err().or(view.direct_error.as_ref());
         Self {
             node: view.node.map(|node| node.0),
             address: view.address.clone(),
-            reachable: view.state.is_ok(),
+            reachable: error.is_none(),
+            is_hidden: view.direct_error.is_some(),
             drained: cluster
                 .members()
                 .any(|info| Some(info.node) == view.node && info.is_drained()),
-            error: view.state.as_ref().err().cloned(),
+            error: error.cloned(),
             waits_for: status.trouble().map(str::to_owned),
             disk_is_slow: status.disk_is_slow,
             state_bytes: view.state.as_ref().ok().map(|status| {

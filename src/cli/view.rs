@@ -27,6 +27,8 @@ pub struct NodeView {
     pub address: String,
     /// The status, or the reason why there is none.
     pub state: Result<NodeStatus, String>,
+    /// Why the direct request failed, if the status came through another node.
+    pub direct_error: Option<String>,
 }
 
 /// The state of a cluster.
@@ -71,7 +73,7 @@ pub async fn look(client: &Client, timeout: std::time::Duration) -> ClusterView 
     }
 }
 
-/// Connects to all nodes that replied, because any of them may be a leader. Other clusters refuse the requests.
+/// A client for all nodes that replied, because any of them may be a leader. Other clusters refuse the requests.
 pub fn reach(client: &Client, view: &ClusterView) -> Result<Client, Failure> {
     let addresses = view.nodes.iter().filter(|node| node.state.is_ok());
     let client = client.at(addresses.map(|node| node.address.clone()))?;
@@ -171,6 +173,7 @@ impl ClusterView {
                             node,
                             address,
                             state: Ok(status),
+                            direct_error: None,
                         },
                     );
                 }
@@ -192,6 +195,7 @@ impl ClusterView {
                     node: Some(node),
                     address,
                     state: Err(reason),
+                    direct_error: None,
                 },
             );
         }
@@ -199,6 +203,7 @@ impl ClusterView {
             node: None,
             address,
             state: Err(reason),
+            direct_error: None,
         });
         Self {
             nodes: nodes.into_values().chain(strangers).collect(),
@@ -206,15 +211,14 @@ impl ClusterView {
         }
     }
 
-    /// The same view with the status of the nodes that did not reply, if an endpoint of `client` reaches them. The
-    /// nodes keep their order.
+    /// The same view with the status of the nodes that did not reply, if an endpoint of `client` reaches them.
     pub async fn completed(&self, client: &Client) -> Self {
         let (mut view, administrator) = (self.clone(), client.administrator());
         let complete = async |silent: &mut NodeView| {
             if let Some(node) = silent.node
                 && let Some(status) = administrator.status_of(node).await
             {
-                silent.state = Ok(status);
+                silent.direct_error = std::mem::replace(&mut silent.state, Ok(status)).err();
             }
         };
         join_all(view.nodes.iter_mut().filter(|node| node.state.is_err()).map(complete)).await;

@@ -68,6 +68,14 @@ def test_the_status_finds_leaders_that_it_cannot_reach(tmp_path):
         poll(lambda: kapu(*status, "--replicas", code=None), lambda text: text.count(" leader  ") == PARTITIONS + 1)
 
 
+def test_the_status_finds_a_follower_that_it_cannot_reach(tmp_path):
+    """Symptom: it looked like a dead node while all leaders replied."""
+    with Cluster(tmp_path, [], ["--priority", 0, "--advertise", free_address()]) as cluster:
+        status = ["status", "--endpoints", cluster.nodes[0].address]
+        poll(lambda: kapu(*status, "--replicas", code=None), lambda text: text.count("  1     leader  ") == PARTITIONS + 1)
+        assert "up, but not reachable from here" in kapu(*status)
+
+
 def test_the_status_fails_if_the_address_of_a_leader_belongs_to_another_cluster(tmp_path):
     (tmp_path / "other").mkdir()
     other = Cluster(tmp_path / "other", [])
