@@ -19,7 +19,7 @@ use crate::cli::lines::Lines;
 use crate::cli::output::note;
 use crate::{audit, limits};
 
-/// The file counts as blocked if one write takes this long.
+/// A write hangs if it takes this long.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(5);
 
 static LINES: OnceLock<Arc<Lines>> = OnceLock::new();
@@ -27,13 +27,18 @@ static IS_FAILING: AtomicBool = AtomicBool::new(false);
 
 /// Checks that the file can be written, and returns its writer.
 pub fn start(path: &Path) -> Result<Arc<Lines>, Failure> {
-    if open(path, OFlags::NONBLOCK).is_err_and(|error| Errno::from_io_error(&error) == Some(Errno::NXIO)) {
-        note(format_args!(
-            "waiting for a program that reads the audit log {}",
-            path.display()
-        ));
-    }
-    open(path, OFlags::empty()).map_err(|error| {
+    // Opening a named pipe waits for a reader. With `NONBLOCK`, it fails with `NXIO` instead.
+    let opened = match open(path, OFlags::NONBLOCK) {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::NXIO) => {
+            note(format_args!(
+                "waiting for a program that reads the audit log {}",
+                path.display()
+            ));
+            open(path, OFlags::empty())
+        }
+        opened => opened,
+    };
+    opened.map_err(|error| {
         Failure::new(
             Exit::Usage,
             format_args!("cannot open the audit log {}: {error}", path.display()),
@@ -58,7 +63,7 @@ pub fn warning() -> Option<&'static str> {
         return Some("a write to its audit log hangs, so a stop would lose lines; check the disk or the reader");
     }
     let is_failing = IS_FAILING.load(Ordering::Relaxed);
-    is_failing.then_some("its audit log loses lines; see its log")
+    is_failing.then_some("its audit log loses lines; check the disk or the reader")
 }
 
 /// Call this at the end of the program.
