@@ -247,6 +247,8 @@ pub const NODE_REQUEST_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub const REQUEST_COST_BYTES: usize = 512;
 /// The approximate overhead of a held lock on a 64-bit machine, in bytes.
 pub const HELD_LOCK_COST_BYTES: usize = 300;
+/// A node should have this many times its `--state-bytes-max` of memory. It warns of a lower limit.
+pub const MEMORY_PER_STATE_BYTE: u64 = 4;
 /// The maximum size of the holds in one request that keeps them alive, in bytes. Each counts with the length of its
 /// name and [`KEPT_ALIVE_COST_BYTES`].
 pub const KEPT_ALIVE_BYTES_MAX: usize = 12 * 1024;
@@ -282,9 +284,6 @@ pub const WATCH_MS_MAX: u64 = 60_000;
 /// The same for a request that passes through the forwarder, as all unary calls do. The leader does not learn that the
 /// client of such a request has gone.
 pub const FORWARDED_WATCH_MS_MAX: u64 = 10_000;
-
-/// A node should have this many times its `--state-bytes-max` of memory. It warns of a lower limit.
-pub const MEMORY_PER_STATE_BYTE: u64 = 4;
 
 /// The default of the maximum number of callers that wait for the events of one partition. Above it, they get
 /// [`Full::Watchers`](crate::types::Full).

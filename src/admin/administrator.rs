@@ -21,7 +21,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// The number of partitions that check a removal at the same time.
 const CHECKS_AT_ONCE: usize = 64;
 /// The number of parallel requests for the status of a node through other nodes.
-const STATUS_RELAYS: usize = 3;
+const FORWARDED_STATUS_REQUESTS: usize = 3;
 /// The timeout of one attempt.
 const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// The timeout of a status request.
@@ -116,7 +116,7 @@ impl Administrator {
     pub async fn status_of(&self, node: NodeId) -> Option<NodeStatus> {
         let (request, timeout) = (AdminRequest::Status(node), self.timeout.min(STATUS_TIMEOUT_MAX));
         let ask = |endpoint: &String| self.caller.administer(endpoint, self.cluster, request.clone(), timeout);
-        match select_ok(self.endpoints.iter().cycle().take(STATUS_RELAYS).map(ask)).await {
+        match select_ok(self.endpoints.iter().cycle().take(FORWARDED_STATUS_REQUESTS).map(ask)).await {
             Ok((AdminReply::Status(status), _)) => Some(*status),
             _ => None,
         }

@@ -231,7 +231,7 @@ impl Entrance {
         }
         permitted?;
         match request {
-            // The backend does not know the findings.
+            // Only `self.status` adds the warnings and the hash of the security files.
             AdminRequest::Status(node) if node == self.node() => Ok(AdminReply::Status(Box::new(self.status()))),
             request => self.port.backend.administer(request).await,
         }
@@ -303,7 +303,7 @@ impl Entrance {
         );
         let mut reply = self.port.backend.request(request, timeout, permits);
         if is_watch {
-            reply = self.port.wake_queue().behind(reply);
+            reply = self.port.wake_queue().throttle(reply);
         }
         let result = reply.await;
         match follow_up {

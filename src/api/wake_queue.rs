@@ -14,7 +14,8 @@ use crate::clock::BoxFuture;
 use crate::env::Spawn;
 use crate::limits::WATCHERS_PER_ROUND;
 
-/// The tasks that are ready, in their order. Each request has only a few entries: one for each thing that it awaits.
+/// The wakers of ready watches, oldest first. The channel needs no limit: a watch adds one entry for each future that
+/// it awaits.
 pub struct WakeQueue(UnboundedSender<Waker>);
 
 impl WakeQueue {
@@ -33,7 +34,7 @@ impl WakeQueue {
     }
 
     /// The same request, but it wakes its task through this queue.
-    pub fn behind<'a, T: 'a>(&'a self, mut request: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
+    pub fn throttle<'a, T: 'a>(&'a self, mut request: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
         Box::pin(poll_fn(move |context| {
             let (task, queue) = (context.waker().clone(), self.0.clone());
             let waker = Waker::from(Arc::new(QueuedWaker { task, queue }));
@@ -88,7 +89,7 @@ mod tests {
             let (queue, failure, waiting) = (Arc::clone(&queue), failure.clone(), Arc::clone(&waiting));
             tasks.spawn(async move {
                 waiting.fetch_add(1, Ordering::Relaxed);
-                queue.behind(Box::pin(failure.cancelled())).await;
+                queue.throttle(Box::pin(failure.cancelled())).await;
                 waiting.fetch_sub(1, Ordering::Relaxed);
             });
         }

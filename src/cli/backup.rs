@@ -84,7 +84,7 @@ fn check_stdout() -> Result<(), &'static str> {
         return Err("a backup is not text; give a file, or redirect stdout");
     }
     match (fstat(io::stdout()), fstat(io::stderr())) {
-        // `/dev/null` keeps no backup that could be damaged.
+        // Allows `>/dev/null 2>&1`, which discards the backup anyway.
         (Ok(out), _) if FileType::from_raw_mode(out.st_mode) == FileType::CharacterDevice => Ok(()),
         (Ok(out), Ok(err)) if (out.st_dev, out.st_ino) == (err.st_dev, err.st_ino) => {
             Err("stderr goes to the same place as stdout, so messages would damage the backup; remove `2>&1`")

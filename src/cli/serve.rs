@@ -7,7 +7,7 @@ mod data_dir;
 mod discover;
 mod join;
 mod leaders;
-mod memory;
+mod memory_limit;
 mod security;
 mod start;
 mod watchdog;
@@ -101,7 +101,7 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     seams::raise_descriptor_limit();
     seams::check_descriptor_limit()?;
     seams::check_thread_limit(config.threads)?;
-    memory::warn_of_low_limit(config.node.state_bytes_max);
+    memory_limit::warn_if_low(config.node.state_bytes_max);
     if !cfg!(feature = "otlp") && std::env::var_os("OTEL_EXPORTER_OTLP_ENDPOINT").is_some() {
         tracing::warn!("OTEL_EXPORTER_OTLP_ENDPOINT is set, but only a build with `--features otlp` sends traces");
     }

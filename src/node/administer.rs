@@ -29,6 +29,7 @@ impl NodeHandle {
             AdminRequest::Remove(node, RemovalStep::Cancel) => self.command(MapCommand::Keep { id: node }).await,
             AdminRequest::Remove(node, RemovalStep::Drain) => self.drain(node).await,
             AdminRequest::Remove(node, RemovalStep::WatchDrain) => self.watch_drain(node).await,
+            // If the request came through a port, `Entrance::administer` has answered it already.
             AdminRequest::Status(node) if node == self.id() => Ok(AdminReply::Status(Box::new(self.status()))),
             AdminRequest::Backup(BackupStep::Open(partition)) => {
                 self.open_copy(partition).await.map(AdminReply::Backup)

@@ -280,7 +280,8 @@ impl NodeHandle {
         let missing = all.position(|(leader, view)| leader.is_none() && (knows_none || view.status().has_state()));
         let Some(partition) = missing else {
             return self.is_cut_off(&leaders).then(|| {
-                "the other nodes get no frames from this node, are stopping, or have hung disks; see `kapu status`"
+                "this node has no usable peer: its messages do not arrive, or all other nodes are stopping or have \
+                 hung disks; see `kapu status`"
                     .to_owned()
             });
         };
@@ -294,7 +295,8 @@ impl NodeHandle {
         })
     }
 
-    /// A node that can receive but not send still knows the leaders. Their heartbeats then say that they are impaired.
+    /// Whether this node leads nothing and has no usable peer. A peer that gets no heartbeats from this node reports
+    /// itself as impaired, so this also detects a node that can receive but not send.
     fn is_cut_off(&self, leaders: &[Option<NodeId>]) -> bool {
         let is_usable_peer = |node: &NodeId| *node != self.id() && self.0.directory.may_be_live(*node);
         let is_usable_leader = |leader: &NodeId| *leader == self.id() || is_usable_peer(leader);

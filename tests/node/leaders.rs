@@ -92,7 +92,7 @@ async fn a_node_that_cannot_send_is_not_ready() {
     eventually(|| (1..=3).all(|id| is_ready(id) && cluster.handle(id).map().nodes.len() == 3)).await;
     is_mute.store(true, Ordering::Relaxed);
     let reason = || cluster.handle(3).not_ready().unwrap_or_default();
-    eventually(|| reason().contains("get no frames") && is_ready(1) && is_ready(2)).await;
+    eventually(|| reason().contains("no usable peer") && is_ready(1) && is_ready(2)).await;
     is_mute.store(false, Ordering::Relaxed);
     eventually(|| is_ready(3)).await;
     cluster.close().await;

@@ -1,6 +1,6 @@
-//! The order of the replies in the pipeline of another node.
+//! The order of the replies to a node that forwards requests.
 //!
-//! All clients of that node share the stream. Their watches may get hundreds of megabytes of events at once, and a
+//! All clients of that node share one stream. Their watches may get hundreds of megabytes of events at once, and a
 //! renewal must not wait behind them. So other replies pass those of watches.
 
 use std::collections::VecDeque;

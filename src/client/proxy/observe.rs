@@ -8,7 +8,7 @@ use crate::client::{Client, ClientError, Watch, WatchTarget};
 use crate::lock::{EventKind, Holder};
 use crate::types::{FencingToken, Info, Owner, Resource};
 
-/// The time in which the event of a change should arrive, as a multiple of the time for the start of a watch.
+/// `start` waits for the first event this many times as long as it took to start the watch and read the holder.
 const EVENT_WAIT_FACTOR: u32 = 4;
 
 /// A holder without the times of its lease, so that two reads can be compared.

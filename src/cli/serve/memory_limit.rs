@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::limits::MEMORY_PER_STATE_BYTE;
 
-pub fn warn_of_low_limit(state_bytes_max: usize) {
+pub fn warn_if_low(state_bytes_max: usize) {
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let Some(limit) = lowest_limit(&groups, Path::new("/sys/fs/cgroup")) else {
         return;
