@@ -28,6 +28,7 @@ from kapu.v1 import cluster_pb2, cluster_pb2_grpc, lock_pb2, lock_pb2_grpc
 ATTEMPT_MIN, ATTEMPT_MAX = 0.25, 2
 PAUSE_MIN, PAUSE_MAX = 0.005, 0.25
 IGNORE_TIME = 3
+TTL_MAX = 24 * 3600
 # A waiter that hangs blocks the others for at most this time.
 WAITING_TTL_MAX = 30
 CHANNEL_OPTIONS = [
@@ -75,7 +76,9 @@ class Client:
         self._timeout = timeout
         self._channels = {}
         self._ignored_until = {}
-        self._last_to_reply = None
+        self._have_replied = set()
+        # `_preferred` is the address that has replied last, until it fails.
+        self._last_to_reply = self._preferred = None
         self._turn = itertools.count()
         self._closed = threading.Event()
         self.status = self._find_cluster(cluster or os.environ.get("KAPU_CLUSTER"))
@@ -91,16 +94,20 @@ class Client:
         """Stops all retries and renewals. Locks that are still held end with their leases."""
         self._closed.set()
 
-    def lock(self, name, ttl, timeout):
+    def lock(self, name, ttl, timeout, info=None):
         """Waits in line, and returns the hold. Raises TimeoutError or Refused.
 
-        With timeout=math.inf, it waits forever. With timeout=0, it raises Busy if the lock is not free.
+        With timeout=math.inf, it waits forever. With timeout=0, it raises Busy if the lock is not free. Others
+        see `info` beside the holder; by default, it names the host and the process.
         """
+        # While this call waits, the node sees only a shorter lease.
+        if ttl > TTL_MAX:
+            raise Refused(f"the ttl is {ttl} seconds; give at most {TTL_MAX}")
         waits = timeout > 0
         method, first_ttl = ("Lock", min(ttl, WAITING_TTL_MAX)) if waits else ("TryLock", ttl)
         deadline = now() + (timeout if waits else self._timeout)
         acquisition = {"resource": name, "owner": self.owner, "acquisition": 1 + secrets.randbits(63)}
-        info = f"{socket.gethostname()}, pid {os.getpid()}"
+        info = f"{socket.gethostname()}, pid {os.getpid()}" if info is None else info
         request = lock_pb2.LockRequest(**acquisition, ttl_ms=round(first_ttl * 1000), info=info)
         try:
             while True:
@@ -131,7 +138,7 @@ class Client:
         """Repeats a request until it has an outcome. Returns the start of the successful attempt, and its reply."""
         partition, cause = partition_of(request.resource, len(self.status.partitions)), ""
         for timeout in self._attempts(deadline):
-            address = self._choose_address(self.leaders.get(partition), self._last_to_reply)
+            address = self._choose_address(self.leaders.get(partition), self._preferred)
             send = getattr(lock_pb2_grpc.LockServiceStub(self._channel(address)), method)
             metadata = [("kapu-cluster", f"{self.status.cluster_id:016x}")]
             sent = now()
@@ -141,22 +148,30 @@ class Client:
                 self._handle_failure(error, address, partition)
                 cause = f"; {address}: {error.details()}"
             else:
-                self._last_to_reply = address
+                self._note_reply(address)
                 self.leaders[partition] = dict(call.initial_metadata()).get("kapu-leader-address", address)
                 return sent, reply
         raise TimeoutError(f"{method} of {request.resource!r} did not succeed in time{cause}")
 
+    def _note_reply(self, address):
+        self._have_replied.add(address)
+        self._last_to_reply = self._preferred = address
+
     def _handle_failure(self, error, address, partition):
         failure = dict(error.trailing_metadata() or ()).get("kapu-failure")
-        if failure in ("invalid-input", "forbidden", "full"):
+        if failure in ("invalid-input", "forbidden", "full") or error.code() == grpc.StatusCode.OUT_OF_RANGE:
             raise Refused(error.details()) from error
         if failure not in ("overloaded", "expired"):
             self.leaders.pop(partition, None)
-            if address == self._last_to_reply:
-                self._last_to_reply = None
+            if address == self._preferred:
+                self._preferred = None
         # The majority has confirmed the id of the cluster, so "other-cluster" means that this address is outdated.
         if failure in (None, "stopping", "other-cluster"):
             self._ignored_until[address] = now() + IGNORE_TIME
+        # Behind a load balancer, all addresses of nodes may be blocked. Trying them in a row could use up a lease.
+        if failure is None and address not in self._have_replied:
+            self._preferred = self._last_to_reply
+            self._ignored_until[self._last_to_reply] = 0
 
     def _attempts(self, deadline):
         """Yields the timeout of each attempt, and pauses between the attempts."""
@@ -197,15 +212,16 @@ class Client:
             for address, status in sorted(statuses.items(), key=lambda item: -item[1].map_revision):
                 if ids.count(status.cluster_id) > len(self._configured) / 2:
                     names = [status.cluster, *(f"{id:016x}" for id in [status.cluster_id, *status.predecessors])]
-                    if wanted and wanted not in names:
+                    if wanted and wanted != names[0] and wanted.lower() not in names[1:]:
                         raise Refused(f"{address} belongs to the cluster {names[0]} ({names[1]}), and not to {wanted}")
-                    self._last_to_reply = address
+                    self._have_replied.update(statuses)
+                    self._note_reply(address)
                     return status
         raise TimeoutError(f"no majority of {self._configured} names the same cluster; the errors: {errors}")
 
     def _learn_members(self, interval):
         while not self._closed.wait(interval):
-            statuses, _ = self._statuses([self._choose_address()], ATTEMPT_MAX)
+            statuses, _ = self._statuses({self._choose_address(), self._last_to_reply}, ATTEMPT_MAX)
             for status in statuses.values():
                 known = self.status
                 is_current = status.cluster_id == known.cluster_id and status.map_revision >= known.map_revision

@@ -12,7 +12,7 @@ import grpc
 import pytest
 from kapu.v1 import lock_pb2, lock_pb2_grpc
 
-from kapu_client import WAITING_TTL_MAX, Busy, Client, Refused, partition_of
+from kapu_client import TTL_MAX, WAITING_TTL_MAX, Busy, Client, Refused, partition_of
 from nodes import LONG_MS, ROOT, TIMEOUT, Cluster, Node, free_address, poll
 
 LONG = LONG_MS / 1000
@@ -83,9 +83,16 @@ def test_the_client_learns_the_leader_from_a_forwarded_reply(cluster, follower, 
     poll(lambda: learned_leader() == cluster.leader(partition).address)
 
 
-def test_an_invalid_request_is_refused(client):
+@pytest.mark.parametrize("length, ttl", [(0, LONG), (20_000, LONG), (1, TTL_MAX + 1)])
+def test_an_invalid_request_is_refused(client, length, ttl):
+    """Symptoms: the long name timed out. The long lease was granted, and lost at its first renewal."""
     with pytest.raises(Refused):
-        client.lock("", LONG, TIMEOUT)
+        client.lock("a" * length, ttl, TIMEOUT)
+
+
+def test_a_hold_has_the_longest_lease_and_the_given_info(follower, client, name):
+    with client.lock(name, TTL_MAX, TIMEOUT, info="job 7"):
+        assert poll(lambda: follower.holder(name), lambda holder: holder["expires_in_ms"] > LONG_MS)["info"] == "job 7"
 
 
 def test_a_waiter_has_a_short_lease_until_it_gets_the_lock(follower, client, threads, name):
@@ -105,7 +112,7 @@ def test_without_a_timeout_a_free_lock_is_granted_and_a_held_one_is_busy(client,
 
 
 def test_the_client_refuses_another_cluster_than_the_named_one(cluster, client, monkeypatch):
-    for wanted in client.status.cluster, cluster.nodes[0].status()["cluster_id"]:
+    for wanted in client.status.cluster, cluster.nodes[0].status()["cluster_id"].upper():
         Client(",".join(cluster.addresses), TIMEOUT, cluster=wanted).close()
     monkeypatch.setenv("KAPU_CLUSTER", "0123456789abcdef")
     with pytest.raises(Refused, match="not to 0123456789abcdef"):
@@ -210,6 +217,27 @@ def test_the_client_works_when_it_reaches_only_a_follower(tmp_path, threads, nam
         with Workers(threads, [cluster.follower().address], name) as workers:
             workers.await_progress()
     workers.check()
+
+
+def test_behind_a_load_balancer_the_client_keeps_using_its_address(tmp_path, name, monkeypatch):
+    """Symptoms: the status was never refreshed. After one failure, a lease ended while all blocked nodes were tried."""
+    with Cluster(tmp_path, *[["--advertise", free_address()] for _ in range(3)]) as cluster:
+        balancer, failed = cluster.addresses[0], []
+        with Client([balancer], TIMEOUT, status_interval=0.05) as client:
+            first, handle_failure = client.status, client._handle_failure
+            poll(lambda: client.status is not first)
+
+            def record(error, address, partition):
+                failed.append(address)
+                if len(failed) == 6:
+                    client.close()
+                handle_failure(error, address, partition)
+
+            monkeypatch.setattr(client, "_handle_failure", record)
+            cluster.kill()
+            with pytest.raises(TimeoutError):
+                client.call("Get", lock_pb2.GetRequest(resource=name), deadline=float("inf"))
+    assert [address == balancer for address in failed] == [True, False] * 3
 
 
 def test_the_client_learns_a_new_member(tmp_path):
