@@ -38,6 +38,12 @@ pub enum BadBackup {
     /// The backup is complete with this length, but the file is longer.
     #[error("other data follows the end of the backup; `head -c {0} FILE >NEW_FILE` copies only the backup")]
     TooLong(usize),
+    /// Another backup begins at this position.
+    #[error(
+        "it contains several backups, as after `>>`; `tail -c +{} FILE >NEW_FILE` leaves out the first, which is the oldest",
+        .0 + 1
+    )]
+    Several(usize),
 }
 
 /// Encodes the records of one file.
@@ -120,11 +126,11 @@ impl BackupDecoder {
     /// [`BadBackup`].
     pub fn part(&mut self) -> Result<Option<BackupPart>, BadBackup> {
         if self.partitions_left == 0 {
-            return self
-                .rest
-                .is_empty()
-                .then_some(None)
-                .ok_or(BadBackup::TooLong(self.position()));
+            return match self.rest.windows(MAGIC.len()).position(|bytes| bytes == MAGIC) {
+                Some(gap) => Err(BadBackup::Several(self.position() + gap)),
+                None if self.rest.is_empty() => Ok(None),
+                None => Err(BadBackup::TooLong(self.position())),
+            };
         }
         let part: pb::BackupPart = self.record()?;
         self.partitions_left -= u32::from(part.next.is_none());
@@ -245,7 +251,13 @@ mod tests {
             changed[at] ^= 1;
             assert!(decode(&changed).is_err() && decode(&file[..at]).is_err(), "byte {at}");
         }
-        assert_eq!(decode(&file.repeat(2)), Err(BadBackup::TooLong(file.len())));
+        let with_message = [&file[..], b"done"].concat();
+        assert_eq!(decode(&with_message), Err(BadBackup::TooLong(file.len())));
+        // Symptom: the advice for two backups in one file led to the older one.
+        assert_eq!(
+            decode(&with_message.repeat(2)),
+            Err(BadBackup::Several(with_message.len()))
+        );
         records.remove(1);
         assert_eq!(decode(&records.concat()), Err(BadBackup::Damaged(records[0].len())));
     }
