@@ -12,6 +12,8 @@ use crate::security::TOKEN_VARIABLE;
 
 /// A name counts as misspelt if it differs from a known one by at most this many letters.
 const MISTAKES_MAX: usize = 2;
+/// Up to this length, only one letter may differ: `KAPU_HOME` is not a misspelt `KAPU_ZONE`.
+const SHORT_NAME_MAX: usize = "KAPU_TOKEN".len();
 
 /// Prints a line for each variable of this process that looks like a misspelt one of `command`.
 pub fn warn_of_misspelt(command: &Command) {
@@ -36,7 +38,12 @@ fn meant_by<'a>(name: &str, known: &BTreeSet<&'a str>) -> Option<&'a str> {
     }
     let distances = known.iter().map(|known| (strsim::osa_distance(&upper, known), *known));
     let (mistakes, nearest) = distances.min()?;
-    (mistakes <= MISTAKES_MAX).then_some(nearest)
+    let mistakes_max = if nearest.len() <= SHORT_NAME_MAX {
+        1
+    } else {
+        MISTAKES_MAX
+    };
+    (mistakes <= mistakes_max).then_some(nearest)
 }
 
 #[cfg(test)]
@@ -61,9 +68,11 @@ mod tests {
     }
 
     #[test]
-    fn known_names_and_those_of_kubernetes_or_kapu_lock_are_not_misspelt() {
+    fn known_names_and_those_of_other_programs_are_not_misspelt() {
         let command = Cli::command();
-        for name in "JOIN TOKEN PORT SERVICE_HOST NODES_PORT OWNER RESOURCE SLOT FENCING_TOKEN DEADLINE".split(' ') {
+        for name in
+            "JOIN TOKEN PORT SERVICE_HOST NODES_PORT OWNER RESOURCE SLOT FENCING_TOKEN DEADLINE HOME BIN".split(' ')
+        {
             assert_eq!(
                 meant_by(&format!("KAPU_{name}"), &known_names(&command)),
                 None,
