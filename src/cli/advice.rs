@@ -66,7 +66,8 @@ pub fn election_timeouts(view: &ClusterView) -> Option<String> {
     let [(short, node_of_short), (long, node_of_long)] = far_apart(view, |status| status.election_timeout_ms)?;
     Some(format!(
         "--election-timeout is {long}ms at node {node_of_long}, but {short}ms at node {node_of_short}. After a failure, \
-         elections can wait for the longer time; give all nodes the same value"
+         elections can wait for the longer time; give all nodes the same value. To change it, at most double or halve \
+         it in each round of restarts"
     ))
 }
 

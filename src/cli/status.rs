@@ -235,13 +235,6 @@ impl Page {
                 .to_vec(),
         ];
         for row in &self.nodes {
-            let state = match (&row.error, &row.waits_for) {
-                (Some(error), _) if row.is_hidden => format!("up, but not reachable from here: {error}"),
-                (Some(error), _) => format!("not reachable: {error}"),
-                (None, Some(reason)) => format!("up, but {reason}"),
-                (None, None) if row.disk_is_slow => format!("up, but {SLOW_DISK_WARNING}"),
-                (None, None) => "up".to_owned(),
-            };
             let mut version = row.version.as_deref().unwrap_or("-").to_owned();
             // It is empty if the node has not replied.
             if !["", LogEngine::default().name()].contains(&row.log_engine.as_str()) {
@@ -252,7 +245,7 @@ impl Page {
                 row.address.clone(),
                 version,
                 row.memory(),
-                state,
+                row.state(),
             ]);
         }
         table(&rows)
@@ -347,6 +340,17 @@ impl NodeRow {
                 .collect(),
             system: status.system.as_ref().map(ReplicaRow::of),
             clocks_ahead: status.clocks_ahead.iter().map(ClockRow::of).collect(),
+        }
+    }
+
+    fn state(&self) -> String {
+        let slow_disk = self.disk_is_slow.then_some(SLOW_DISK_WARNING);
+        match (&self.error, self.waits_for.as_deref().or(slow_disk)) {
+            (Some(error), _) if !self.is_hidden => format!("not reachable: {error}"),
+            (Some(error), Some(problem)) => format!("up, but {problem}; not reachable from here: {error}"),
+            (Some(error), None) => format!("up, but not reachable from here: {error}"),
+            (None, Some(problem)) => format!("up, but {problem}"),
+            (None, None) => "up".to_owned(),
         }
     }
 

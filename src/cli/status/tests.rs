@@ -68,6 +68,17 @@ fn a_slow_disk_is_shown_but_passes_the_check() {
     assert_eq!(serde_json::to_value(page).unwrap()["nodes"][0]["disk_is_slow"], true);
 }
 
+/// Symptom: behind a load balancer, only the error of the connection was shown.
+#[test]
+fn the_problem_of_a_hidden_node_is_shown() {
+    let mut one = status(1, &[(Role::Follower, 2)]);
+    one.disk_is_slow = true;
+    let mut view = ClusterView::of(vec![("h1:1".into(), Ok(one))]);
+    view.nodes[0].direct_error = Some("blocked".to_owned());
+    let expected = format!("up, but {SLOW_DISK_WARNING}; not reachable from here: blocked");
+    assert!(Page::of(&view).text().contains(&expected));
+}
+
 /// Symptom: a script asked a node in its first moment, and took sixteen zeros for the id of the cluster.
 #[test]
 fn a_cluster_that_is_not_founded_has_no_id() {
