@@ -76,9 +76,9 @@ class Client:
         self._timeout = timeout
         self._channels = {}
         self._ignored_until = {}
-        self._have_replied = set()
-        # `_preferred` is the address that has replied last, until it fails.
-        self._last_to_reply = self._preferred = None
+        # Behind a load balancer, all other addresses may be blocked.
+        self._not_blocked = set(self._configured)
+        self._preferred = None
         self._turn = itertools.count()
         self._closed = threading.Event()
         self.status = self._find_cluster(cluster or os.environ.get("KAPU_CLUSTER"))
@@ -148,14 +148,11 @@ class Client:
                 self._handle_failure(error, address, partition)
                 cause = f"; {address}: {error.details()}"
             else:
-                self._note_reply(address)
+                self._not_blocked.add(address)
+                self._preferred = address
                 self.leaders[partition] = dict(call.initial_metadata()).get("kapu-leader-address", address)
                 return sent, reply
         raise TimeoutError(f"{method} of {request.resource!r} did not succeed in time{cause}")
-
-    def _note_reply(self, address):
-        self._have_replied.add(address)
-        self._last_to_reply = self._preferred = address
 
     def _handle_failure(self, error, address, partition):
         failure = dict(error.trailing_metadata() or ()).get("kapu-failure")
@@ -168,10 +165,10 @@ class Client:
         # The majority has confirmed the id of the cluster, so "other-cluster" means that this address is outdated.
         if failure in (None, "stopping", "other-cluster"):
             self._ignored_until[address] = now() + IGNORE_TIME
-        # Behind a load balancer, all addresses of nodes may be blocked. Trying them in a row could use up a lease.
-        if failure is None and address not in self._have_replied:
-            self._preferred = self._last_to_reply
-            self._ignored_until[self._last_to_reply] = 0
+        # Trying all blocked addresses in a row could use up a lease.
+        if failure is None and address not in self._not_blocked and not self._preferred:
+            self._preferred = configured = random.choice(self._usable(self._configured) or self._configured)
+            self._ignored_until[configured] = 0
 
     def _attempts(self, deadline):
         """Yields the timeout of each attempt, and pauses between the attempts."""
@@ -181,10 +178,13 @@ class Client:
             self._closed.wait(min(random.uniform(pause / 2, pause), deadline - now()))
             pause = min(2 * pause, PAUSE_MAX)
 
+    def _usable(self, addresses):
+        return [address for address in addresses if address and self._ignored_until.get(address, 0) < now()]
+
     def _choose_address(self, *preferred):
         members = [node.address for node in self.status.nodes]
         for group in (*([address] for address in preferred), members, self._configured):
-            if usable := [address for address in group if address and self._ignored_until.get(address, 0) < now()]:
+            if usable := self._usable(group):
                 return usable[next(self._turn) % len(usable)]
         return min(filter(None, members + self._configured), key=self._ignored_until.get)
 
@@ -214,14 +214,13 @@ class Client:
                     names = [status.cluster, *(f"{id:016x}" for id in [status.cluster_id, *status.predecessors])]
                     if wanted and wanted != names[0] and wanted.lower() not in names[1:]:
                         raise Refused(f"{address} belongs to the cluster {names[0]} ({names[1]}), and not to {wanted}")
-                    self._have_replied.update(statuses)
-                    self._note_reply(address)
+                    self._preferred = address
                     return status
         raise TimeoutError(f"no majority of {self._configured} names the same cluster; the errors: {errors}")
 
     def _learn_members(self, interval):
         while not self._closed.wait(interval):
-            statuses, _ = self._statuses({self._choose_address(), self._last_to_reply}, ATTEMPT_MAX)
+            statuses, _ = self._statuses({self._choose_address(), random.choice(self._configured)}, ATTEMPT_MAX)
             for status in statuses.values():
                 known = self.status
                 is_current = status.cluster_id == known.cluster_id and status.map_revision >= known.map_revision

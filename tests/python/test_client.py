@@ -219,25 +219,42 @@ def test_the_client_works_when_it_reaches_only_a_follower(tmp_path, threads, nam
     workers.check()
 
 
-def test_behind_a_load_balancer_the_client_keeps_using_its_address(tmp_path, name, monkeypatch):
+def failed_addresses(client, name):
+    """Sends a request, and returns the addresses of its failed attempts. After six of them, it closes the client."""
+    failed, handle_failure = [], client._handle_failure
+
+    def record(error, address, partition):
+        failed.append(address)
+        if len(failed) == 6:
+            client.close()
+        handle_failure(error, address, partition)
+
+    client._handle_failure = record
+    with contextlib.suppress(TimeoutError):
+        client.call("Get", lock_pb2.GetRequest(resource=name), deadline=float("inf"))
+    return failed
+
+
+def test_behind_a_load_balancer_the_client_keeps_using_its_address(tmp_path, name):
     """Symptoms: the status was never refreshed. After one failure, a lease ended while all blocked nodes were tried."""
     with Cluster(tmp_path, *[["--advertise", free_address()] for _ in range(3)]) as cluster:
-        balancer, failed = cluster.addresses[0], []
+        balancer = cluster.addresses[0]
         with Client([balancer], TIMEOUT, status_interval=0.05) as client:
-            first, handle_failure = client.status, client._handle_failure
+            first = client.status
             poll(lambda: client.status is not first)
-
-            def record(error, address, partition):
-                failed.append(address)
-                if len(failed) == 6:
-                    client.close()
-                handle_failure(error, address, partition)
-
-            monkeypatch.setattr(client, "_handle_failure", record)
             cluster.kill()
-            with pytest.raises(TimeoutError):
-                client.call("Get", lock_pb2.GetRequest(resource=name), deadline=float("inf"))
-    assert [address == balancer for address in failed] == [True, False] * 3
+            assert [address == balancer for address in failed_addresses(client, name)] == [True, False] * 3
+
+
+def test_the_client_changes_to_its_second_load_balancer(tmp_path, name):
+    """Symptom: it returned to the hung one after each blocked node, until its lease was over."""
+    blocked = [["--advertise", free_address()] for _ in range(3)]
+    with Cluster(tmp_path, ["--priority", 0, *blocked[0]], *blocked[1:]) as cluster:
+        hung = cluster.follower()
+        with Client([hung.address, cluster.addresses[-1]], TIMEOUT) as client:
+            client._preferred = hung.address
+            hung.hang()
+            assert failed_addresses(client, name).count(hung.address) == 1
 
 
 def test_the_client_learns_a_new_member(tmp_path):
