@@ -38,12 +38,18 @@ pub enum BadBackup {
     /// The backup is complete with this length, but the file is longer.
     #[error("other data follows the end of the backup; `head -c {0} FILE >NEW_FILE` copies only the backup")]
     TooLong(usize),
-    /// Another backup begins at this position.
+    /// Another backup follows, which may be incomplete.
     #[error(
-        "it contains several backups, as after `>>`; `tail -c +{} FILE >NEW_FILE` leaves out the first, which is the oldest",
-        .0 + 1
+        "it contains several backups, as after `>>`. `tail -c +{} FILE >NEW_FILE` copies the newer ones. If they are \
+         incomplete, `head -c {end} FILE >NEW_FILE` copies the oldest",
+        next + 1
     )]
-    Several(usize),
+    Several {
+        /// The length of the first backup.
+        end: usize,
+        /// The position of the second one.
+        next: usize,
+    },
 }
 
 /// Encodes the records of one file.
@@ -126,10 +132,11 @@ impl BackupDecoder {
     /// [`BadBackup`].
     pub fn part(&mut self) -> Result<Option<BackupPart>, BadBackup> {
         if self.partitions_left == 0 {
+            let end = self.position();
             return match self.rest.windows(MAGIC.len()).position(|bytes| bytes == MAGIC) {
-                Some(gap) => Err(BadBackup::Several(self.position() + gap)),
+                Some(gap) => Err(BadBackup::Several { end, next: end + gap }),
                 None if self.rest.is_empty() => Ok(None),
-                None => Err(BadBackup::TooLong(self.position())),
+                None => Err(BadBackup::TooLong(end)),
             };
         }
         let part: pb::BackupPart = self.record()?;
@@ -256,7 +263,10 @@ mod tests {
         // Symptom: the advice for two backups in one file led to the older one.
         assert_eq!(
             decode(&with_message.repeat(2)),
-            Err(BadBackup::Several(with_message.len()))
+            Err(BadBackup::Several {
+                end: file.len(),
+                next: with_message.len()
+            })
         );
         records.remove(1);
         assert_eq!(decode(&records.concat()), Err(BadBackup::Damaged(records[0].len())));
