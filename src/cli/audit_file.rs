@@ -36,6 +36,8 @@ pub fn start(path: &Path) -> Result<Arc<Lines>, Failure> {
             ));
             open(path, OFlags::empty())
         }
+        // A file server holds a lease on the file, and gives it up when asked.
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => open(path, OFlags::empty()),
         opened => opened,
     };
     opened.map_err(|error| {
@@ -63,7 +65,7 @@ pub fn warning() -> Option<&'static str> {
         return Some("a write to its audit log hangs, so a stop would lose lines; check the disk or the reader");
     }
     let is_failing = IS_FAILING.load(Ordering::Relaxed);
-    is_failing.then_some("its audit log loses lines; check the disk or the reader")
+    is_failing.then_some("its audit log loses lines; the log of the node has the cause")
 }
 
 /// Call this at the end of the program.
