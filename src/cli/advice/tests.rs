@@ -237,3 +237,15 @@ fn two_zones_get_a_warning() {
     let warns = [[""; 3], ["a", "b", "a"], ["a", "b", "c"]].map(|given| zones(&view(Role::Leader, given)).is_some());
     assert_eq!(warns, [false, true, false]);
 }
+
+/// Symptom: `--check` failed while a drained node was behind a firewall, and passed after its stop.
+#[test]
+fn a_hidden_node_is_named_unless_it_is_drained() {
+    for is_drained in [false, true] {
+        let mut three = status(3, &[]);
+        three.nodes[2].is_draining = is_drained;
+        let mut view = ClusterView::of(vec![("h3:1".into(), Ok(three))]);
+        view.nodes[2].direct_error = Some("blocked".to_owned());
+        assert_eq!(hidden_nodes(&view).is_none(), is_drained);
+    }
+}
