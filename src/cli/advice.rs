@@ -50,8 +50,11 @@ pub fn shared_address(view: &ClusterView) -> Option<String> {
 /// Names the nodes that have replied only through another node. Drained nodes have no clients, so they do not count.
 pub fn hidden_nodes(view: &ClusterView) -> Option<String> {
     let hidden = view.nodes.iter().filter(|node| node.direct_error.is_some());
-    let is_drained = |node| view.members().any(|info| info.node == node && info.is_drained());
-    let hidden = Vec::from_iter(hidden.filter_map(|node| node.node).filter(|node| !is_drained(*node)));
+    let hidden = Vec::from_iter(
+        hidden
+            .filter_map(|node| node.node)
+            .filter(|node| !view.is_drained(*node)),
+    );
     (!hidden.is_empty()).then(|| {
         format!(
             "this program reaches node {} only through another node. Unless your clients use a load balancer, check \

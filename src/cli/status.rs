@@ -319,9 +319,7 @@ impl NodeRow {
             address: view.address.clone(),
             reachable: error.is_none(),
             is_hidden: view.direct_error.is_some(),
-            drained: cluster
-                .members()
-                .any(|info| Some(info.node) == view.node && info.is_drained()),
+            drained: view.node.is_some_and(|node| cluster.is_drained(node)),
             error: error.cloned(),
             waits_for: status.trouble().map(str::to_owned),
             disk_is_slow: status.disk_is_slow,

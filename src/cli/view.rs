@@ -326,6 +326,12 @@ impl ClusterView {
             .flat_map(|status| &status.nodes)
     }
 
+    /// Whether `node` is drained, so that it may be stopped.
+    #[must_use]
+    pub fn is_drained(&self, node: NodeId) -> bool {
+        self.members().any(|info| info.node == node && info.is_drained())
+    }
+
     /// The number of lock partitions that have a leader.
     #[must_use]
     pub fn led(&self) -> usize {
