@@ -258,6 +258,8 @@ mod tests {
             changed[at] ^= 1;
             assert!(decode(&changed).is_err() && decode(&file[..at]).is_err(), "byte {at}");
         }
+        let (end, next) = (file.len(), file.len());
+        assert_eq!(decode(&file.repeat(2)), Err(BadBackup::Several { end, next }));
         let with_message = [&file[..], b"done"].concat();
         assert_eq!(decode(&with_message), Err(BadBackup::TooLong(file.len())));
         // Symptom: the advice for two backups in one file led to the older one.
