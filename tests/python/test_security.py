@@ -1,7 +1,6 @@
 """Permissions, reloads and the audit log, with real nodes."""
 
 import contextlib
-import os
 import queue
 import re
 import resource
@@ -409,38 +408,6 @@ def test_a_node_whose_certificate_expires_loses_its_partitions(tmp_path):
         second.start()
         second.logs("has expired")
         cluster.admin.run(first, "try-lock", "a", "--timeout", "30s")
-
-
-def test_an_audit_log_that_loses_lines_fails_the_check(tmp_path):
-    folder = tmp_path / "audit"
-    folder.mkdir()
-    with Cluster(tmp_path, ["--audit-log", folder / "log"]) as cluster:
-        node = cluster.nodes[0]
-        folder.rename(tmp_path / "gone")
-        node.post("/v1/lock", resource="a", owner="x", ttl_ms=LONG_MS)
-        poll(lambda: 'kapu_node_warning{topic="audit_log"} 1' in node.get("/metrics").text)
-        assert "audit log loses lines" in kapu("status", "--check", "--endpoints", node.address, code=1)
-
-
-def test_an_audit_log_that_hangs_is_reported(tmp_path):
-    """Symptom: the start hung with an empty log. Later, the check passed, and the stop lost lines without a word."""
-    pipe = tmp_path / "audit"
-    os.mkfifo(pipe)
-    cluster = Cluster(tmp_path, ["--audit-log", pipe])
-    node = cluster.nodes[0]
-    try:
-        node.start()
-        node.logs("waiting for a program that reads the audit log")
-        with open(pipe):
-            cluster.heal()
-        # The node opens the file for each write.
-        node.post("/v1/lock", resource="a", owner="x", ttl_ms=LONG_MS)
-        node.logs("audit log hangs")
-        poll(lambda: "audit log hangs" in kapu("status", "--check", "--endpoints", node.address, code=None))
-        node.process.terminate()
-        node.logs("has lost its last lines")
-    finally:
-        cluster.kill()
 
 
 def test_another_web_site_cannot_read_locks(cluster):

@@ -1,0 +1,58 @@
+"""Faults of the file of the audit log. test_security.py checks its content."""
+
+import fcntl
+import os
+import signal
+
+from nodes import LONG_MS, Cluster, kapu, poll
+
+
+def test_an_audit_log_that_loses_lines_fails_the_check(tmp_path):
+    folder = tmp_path / "audit"
+    folder.mkdir()
+    with Cluster(tmp_path, ["--audit-log", folder / "log"]) as cluster:
+        node = cluster.nodes[0]
+        folder.rename(tmp_path / "gone")
+        node.post("/v1/lock", resource="a", owner="x", ttl_ms=LONG_MS)
+        poll(lambda: 'kapu_node_warning{topic="audit_log"} 1' in node.get("/metrics").text)
+        assert "audit log loses lines" in kapu("status", "--check", "--endpoints", node.address, code=1)
+
+
+def test_an_audit_log_that_hangs_is_reported(tmp_path):
+    """Symptom: the start hung with an empty log. Later, the check passed, and the stop lost lines without a word."""
+    pipe = tmp_path / "audit"
+    os.mkfifo(pipe)
+    cluster = Cluster(tmp_path, ["--audit-log", pipe])
+    node = cluster.nodes[0]
+    try:
+        node.start()
+        node.logs("waiting for a program that reads the audit log")
+        with open(pipe):
+            cluster.heal()
+        # The node opens the file for each write.
+        node.post("/v1/lock", resource="a", owner="x", ttl_ms=LONG_MS)
+        node.logs("audit log hangs")
+        poll(lambda: "audit log hangs" in kapu("status", "--check", "--endpoints", node.address, code=None))
+        node.process.terminate()
+        node.logs("has lost its last lines")
+    finally:
+        cluster.kill()
+
+
+def test_the_start_waits_for_a_file_lease(tmp_path):
+    """Symptom: the node did not start while a file server had a lease on the audit log."""
+    log = tmp_path / "audit"
+    log.touch()
+    cluster = Cluster(tmp_path, ["--audit-log", log])
+    try:
+        with log.open() as file:
+            # The default signal would end this process. SIGURG is ignored.
+            fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)
+            fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+            cluster.nodes[0].start()
+            # The kernel reports this as soon as another process asks for the file.
+            poll(lambda: fcntl.fcntl(file, fcntl.F_GETLEASE) == fcntl.F_UNLCK)
+        cluster.heal()
+        poll(log.read_text)
+    finally:
+        cluster.kill()
