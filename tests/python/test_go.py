@@ -1,0 +1,64 @@
+"""The Go example of COMPATIBILITY.md, with etcd's own client as Debian ships it."""
+
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+from kapu_client import partition_of
+
+from nodes import PARTITIONS, ROOT, TIMEOUT, environment, poll
+
+LIBRARIES = Path("/usr/share/gocode")
+NAME = "orders/42"
+
+pytestmark = pytest.mark.skipif(
+    not shutil.which("go") or not (LIBRARIES / "src/go.etcd.io/etcd/clientv3").exists(),
+    reason="Debian's packages golang-go and golang-etcd-server-dev are not installed",
+)
+
+
+@pytest.fixture(scope="module")
+def program(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("go")
+    example = re.search(r"```go\n(.*?)```", (ROOT / "COMPATIBILITY.md").read_text(), re.DOTALL)[1]
+    rest = Path(__file__).with_name("etcd_example.go").read_text()
+    (folder / "main.go").write_text(f"{rest}\nfunc example(ctx context.Context, nodes []string) error {{\n{example}}}\n")
+    variables = environment(GOPATH=LIBRARIES, GO111MODULE="off", CGO_ENABLED="0")
+    subprocess.run(["go", "build", "-o", "example", "main.go"], cwd=folder, env=variables, check=True)
+    return folder / "example"
+
+
+@pytest.fixture
+def start(program, follower):
+    """Starts the example. It knows only the follower."""
+    started = []
+
+    def start():
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+        started.append(subprocess.Popen([program, follower.address], text=True, **pipes))
+        return started[-1]
+
+    yield start
+    for process in started:
+        process.kill()
+        process.communicate()
+
+
+def finish(process):
+    _, errors = process.communicate(timeout=TIMEOUT)
+    assert process.returncode == 0, errors
+
+
+def test_the_example_hands_the_lock_over_after_a_leader_is_killed(start, cluster, follower):
+    first = start()
+    token = int(first.stdout.readline())
+    second = start()
+    poll(lambda: follower.waiters(NAME))
+    cluster.leader(partition_of(NAME, PARTITIONS)).kill()
+    assert follower.holder(NAME)["fencing_token"] == token
+    finish(first)
+    assert token < int(second.stdout.readline()) == follower.holder(NAME)["fencing_token"]
+    finish(second)
+    assert follower.holder(NAME) is None
