@@ -177,7 +177,11 @@ pub(crate) async fn serve(
         settings,
         listener,
         bounds,
-        PeerService { frames, network },
+        PeerService {
+            frames,
+            network,
+            http_clients: Arc::default(),
+        },
         stopped.clone(),
     );
     tokio::join!(stop.map(|()| stopped.cancel()), serving);

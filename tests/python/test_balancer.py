@@ -2,6 +2,7 @@
 
 import contextlib
 import http.client
+import http.server
 import json
 import re
 import shutil
@@ -82,6 +83,31 @@ def test_calls_avoid_a_dead_node_before_its_health_check_fails(follower, url):
     """Symptom: each stop of a node failed a third of the calls for 5 s."""
     follower.kill()
     assert [requests.get(f"{url}/livez", timeout=TIMEOUT).status_code for _ in range(6)] == [200] * 6
+
+
+class OtherGrpcServer(http.server.BaseHTTPRequestHandler):
+    """Replies as tonic does to an unknown path, but with HTTP/1."""
+
+    def do_GET(self):
+        self.send_response(200)
+        self.send_header("content-type", "application/grpc")
+        self.end_headers()
+
+
+def test_a_port_for_peers_and_another_grpc_server_get_no_calls(cluster, tmp_path, threads):
+    """Symptom: with one wrong digit in a line `server`, two runs of Terraform had the same lock."""
+    address, (first, second, third) = free_address(), cluster.nodes
+    with http.server.HTTPServer(("127.0.0.1", 0), OtherGrpcServer) as other:
+        threads.submit(other.serve_forever)
+        text = configuration(cluster, address)
+        text = text.replace(first.address, first.peer_address).replace(second.address, second.peer_address)
+        text = text.replace(f"{third.address} check proto h2", f"127.0.0.1:{other.server_port} check")
+        try:
+            with haproxy(tmp_path, text):
+                poll(lambda: [probe(f"http://{address}") for _ in range(3)] == [503] * 3)
+        finally:
+            other.shutdown()
+    first.logs("an HTTP client has called the port for peers")
 
 
 def test_with_tls_a_caller_needs_its_own_token_and_a_revoked_node_gets_no_calls(tmp_path):

@@ -18,10 +18,11 @@ use tonic::server::ClientStreamingService;
 use tonic::{Code, Request, Response, Status};
 
 use super::{Ending, GrpcNetwork, PeerProtocol, RawCodec, describe, rest};
-use crate::clock::BoxFuture;
+use crate::clock::{BoxFuture, SystemClock};
 use crate::env::{FrameHandler, Refusal};
 use crate::limits;
-use crate::server::ConnectionState;
+use crate::server::{self, ConnectionState};
+use crate::warning::RareWarning;
 use crate::wire::{FORWARDED_PATH, ONLY_FOR_PEERS, encode_refusal};
 
 /// A refusal as a gRPC status: encoded for the sender, and as text for users who inspect the traffic.
@@ -57,20 +58,24 @@ pub(super) struct FrameService {
 pub(super) struct PeerService {
     pub frames: FrameService,
     pub network: GrpcNetwork,
+    pub http_clients: Arc<RareWarning>,
 }
 
 impl PeerService {
     async fn answer(self, mut request: http::Request<Body>) -> http::Response<Body> {
         let connection = ConnectionState::of(request.extensions());
+        let path = request.uri().path();
+        let protocol = PeerProtocol::ALL.into_iter().find(|protocol| protocol.path() == path);
+        if protocol.is_none() && !path.starts_with(FORWARDED_PATH) && !server::is_grpc(&request) {
+            connection.count_refusal();
+            return self.refuse_http_client();
+        }
         if let Some(authenticator) = &self.network.security.authenticator
             && let Err(denied) = authenticator.peer(&connection.evidence(request.headers()))
         {
             connection.count_refusal();
             return Status::unauthenticated(denied.to_string()).into_http();
         }
-        let protocol = PeerProtocol::ALL
-            .into_iter()
-            .find(|protocol| protocol.path() == request.uri().path());
         if protocol.is_some() {
             connection.introduce();
         }
@@ -94,6 +99,16 @@ impl PeerService {
         connection.introduce();
         *request.uri_mut() = path;
         forwarded.answer(request).await
+    }
+
+    /// A gRPC error has the status 200. A REST client would take that for a grant, and a load balancer for health.
+    fn refuse_http_client(&self) -> http::Response<Body> {
+        let advice = "clients and load balancers need the address of --listen";
+        let warning = format_args!("an HTTP client has called the port for peers; {advice}");
+        self.http_clients.warn(&SystemClock, warning);
+        let mut response = http::Response::new(Body::new(format!("{ONLY_FOR_PEERS}; {advice}\n")));
+        *response.status_mut() = http::StatusCode::MISDIRECTED_REQUEST;
+        response
     }
 }
 
