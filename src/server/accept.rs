@@ -72,8 +72,8 @@ impl Bounds {
 
 /// Accepts connections within `bounds`, and passes each to `serve`. Never returns.
 pub async fn accept(listener: TcpListener, bounds: Bounds, serve: impl Fn(Connection)) {
-    let (max, reports) = (bounds.connections_max, RareWarning::default());
-    let (mut slots, handshakes) = (Slots::new(max), Arc::new(Handshakes::new(&bounds)));
+    let reports = RareWarning::default();
+    let (mut slots, handshakes) = (Slots::new(bounds.connections_max), Arc::new(Handshakes::new(&bounds)));
     let port = (!bounds.is_for_peers).then(|| PortLimits::new(bounds.streams_max));
     let mut accepted = 0;
     loop {
@@ -85,18 +85,10 @@ pub async fn accept(listener: TcpListener, bounds: Bounds, serve: impl Fn(Connec
                 continue;
             }
         };
-        let Some(slot) = slots.take().await else {
-            let advice = if bounds.is_for_peers {
-                ""
-            } else {
-                ". Raise `ulimit -n` to allow more"
-            };
-            reports.warn(
-                &SystemClock,
-                format_args!(
-                    "the limit of {max} connections on this port is reached; new connections are closed{advice}"
-                ),
-            );
+        let Some(slot) = slots.take(from.ip()).await else {
+            if reports.try_acquire(&SystemClock) {
+                tracing::warn!("{}", full_port_warning(&bounds, &slots));
+            }
             continue;
         };
         let state = ConnectionState::new(port.as_ref().map(|port| port.add_connection(from)));
@@ -112,4 +104,16 @@ pub async fn accept(listener: TcpListener, bounds: Bounds, serve: impl Fn(Connec
             tokio::task::yield_now().await;
         }
     }
+}
+
+fn full_port_warning(bounds: &Bounds, slots: &Slots) -> String {
+    let max = bounds.connections_max;
+    let mut text = format!("the limit of {max} connections on this port is reached; new connections are closed");
+    if let Some((host, count)) = slots.busiest_host() {
+        text += &format!(". The host {host} has the most: {count}");
+    }
+    if !bounds.is_for_peers {
+        text += ". Check whether its programs close their connections, or raise `ulimit -n` to allow more";
+    }
+    text
 }

@@ -9,11 +9,11 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::ConnectionState;
 use super::call_reader::CallReader;
 use super::frames::PREFACE_BYTES;
+use super::slots::Slot;
 use crate::clock::{BoxFuture, Clock as _, SystemClock};
 use crate::limits;
 use crate::security::Stream;
@@ -47,7 +47,7 @@ pub struct Connection {
     /// The end of the wait for the other side, after this side has ended the connection.
     drain_end: Option<BoxFuture<'static, ()>>,
     calls: CallReader,
-    _slot: OwnedSemaphorePermit,
+    _slot: Slot,
 }
 
 enum Phase {
@@ -61,7 +61,7 @@ impl Connection {
         opening: BoxFuture<'static, io::Result<Stream>>,
         state: ConnectionState,
         deadline: BoxFuture<'static, ()>,
-        slot: OwnedSemaphorePermit,
+        slot: Slot,
     ) -> Self {
         let calls = CallReader::new(state.queued_calls().cloned());
         Self {

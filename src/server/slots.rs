@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{FutureExt as _, select};
@@ -20,20 +20,50 @@ const EVICTION_MAX: Duration = Duration::from_millis(100);
 
 pub struct Slots {
     free: Arc<Semaphore>,
+    by_host: SlotsByHost,
     /// The oldest first. Dropping a sender ends the deadline of its connection.
     strangers: VecDeque<(IpAddr, oneshot::Sender<()>)>,
 }
+
+/// The place of one connection. It is free again when this is dropped.
+pub struct Slot {
+    host: IpAddr,
+    by_host: SlotsByHost,
+    _permit: OwnedSemaphorePermit,
+}
+
+/// Has only the hosts with a slot.
+#[derive(Clone, Default)]
+struct SlotsByHost(Arc<Mutex<BTreeMap<IpAddr, usize>>>);
 
 impl Slots {
     pub fn new(count: usize) -> Self {
         Self {
             free: Arc::new(Semaphore::new(count)),
+            by_host: SlotsByHost::default(),
             strangers: VecDeque::new(),
         }
     }
 
     /// A free slot, or that of a stranger.
-    pub async fn take(&mut self) -> Option<OwnedSemaphorePermit> {
+    pub async fn take(&mut self, host: IpAddr) -> Option<Slot> {
+        let permit = self.take_permit().await?;
+        *self.by_host.lock().entry(host).or_default() += 1;
+        Some(Slot {
+            host,
+            by_host: self.by_host.clone(),
+            _permit: permit,
+        })
+    }
+
+    /// The host with the most slots, and their number.
+    pub fn busiest_host(&self) -> Option<(IpAddr, usize)> {
+        let by_host = self.by_host.lock();
+        let (host, count) = by_host.iter().max_by_key(|(_, count)| **count)?;
+        Some((*host, *count))
+    }
+
+    async fn take_permit(&mut self) -> Option<OwnedSemaphorePermit> {
         if let Ok(slot) = Arc::clone(&self.free).try_acquire_owned() {
             return Some(slot);
         }
@@ -76,9 +106,37 @@ impl Slots {
     }
 }
 
+impl SlotsByHost {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let mut by_host = self.by_host.lock();
+        let count = by_host.remove(&self.host).expect("the slot was counted");
+        if count > 1 {
+            by_host.insert(self.host, count - 1);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Symptom: one program leaked connections until the port was full, and the log did not say where it ran.
+    #[test]
+    fn the_slots_of_each_host_are_counted_until_they_are_free() {
+        let (mut slots, host) = (Slots::new(3), |number| IpAddr::from([10, 0, 0, number]));
+        let [first, second, other] = [1, 1, 2].map(|number| slots.take(host(number)).now_or_never());
+        assert_eq!(slots.busiest_host(), Some((host(1), 2)));
+        drop((first, second));
+        assert_eq!(slots.busiest_host(), Some((host(2), 1)));
+        drop(other);
+        assert_eq!(slots.busiest_host(), None);
+    }
 
     #[test]
     fn the_oldest_stranger_of_the_busiest_address_is_evicted() {
