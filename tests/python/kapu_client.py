@@ -14,6 +14,7 @@ thousands of holds needs `KeepAlive` instead.
 
 import contextlib
 import itertools
+import math
 import os
 import random
 import secrets
@@ -28,7 +29,7 @@ from kapu.v1 import cluster_pb2, cluster_pb2_grpc, lock_pb2, lock_pb2_grpc
 ATTEMPT_MIN, ATTEMPT_MAX = 0.25, 2
 PAUSE_MIN, PAUSE_MAX = 0.005, 0.25
 IGNORE_TIME = 3
-TTL_MAX = 24 * 3600
+TTL_MIN, TTL_MAX = 0.1, 24 * 3600
 # A waiter that hangs blocks the others for at most this time.
 WAITING_TTL_MAX = 30
 CHANNEL_OPTIONS = [
@@ -45,7 +46,11 @@ class Refused(Exception):
 
 
 class Busy(TimeoutError):
-    """The lock is not free, and the caller did not want to wait."""
+    """The cluster works, but the lock was not free in time."""
+
+
+class Lost(Exception):
+    """The lock was lost before the end of its `with` block, so another process may have worked at the same time."""
 
 
 def now():
@@ -61,10 +66,15 @@ def certain_until(sent, reply):
     return sent + 0.99 * reply.expires_in_ms / 1000 - 0.001
 
 
+def has_id(status, wanted):
+    return wanted.lower() in (f"{id:016x}" for id in [status.cluster_id, *status.predecessors])
+
+
 class Client:
     """The connections to the cluster that more than half of `addresses` belong to.
 
-    The cluster must have the name or the id in `cluster`, or else in the variable KAPU_CLUSTER, if one of them is set.
+    `cluster`, or else the variable KAPU_CLUSTER, has the name or the id that this cluster must have. With the id, one
+    address that replies is enough.
     """
 
     def __init__(self, addresses, timeout=10, status_interval=10, credentials=None, cluster=None):
@@ -72,7 +82,7 @@ class Client:
         self._credentials = credentials
         self.owner = secrets.token_hex(16).encode()
         self.leaders = {}
-        self._configured = list(dict.fromkeys(addresses))
+        self._configured = list(dict.fromkeys(address.strip().removeprefix("http://") for address in addresses))
         self._timeout = timeout
         self._channels = {}
         self._ignored_until = {}
@@ -81,7 +91,7 @@ class Client:
         self._preferred = None
         self._turn = itertools.count()
         self._closed = threading.Event()
-        self.status = self._find_cluster(cluster or os.environ.get("KAPU_CLUSTER"))
+        self.status = self._find_cluster(cluster or os.environ.get("KAPU_CLUSTER", ""))
         threading.Thread(target=self._learn_members, args=[status_interval], daemon=True).start()
 
     def __enter__(self):
@@ -95,27 +105,36 @@ class Client:
         self._closed.set()
 
     def lock(self, name, ttl, timeout, info=None):
-        """Waits in line, and returns the hold. Raises TimeoutError or Refused.
+        """Waits in line, and returns the hold. Raises Busy, Refused, or TimeoutError if the cluster does not reply.
 
-        With timeout=math.inf, it waits forever. With timeout=0, it raises Busy if the lock is not free. Others
-        see `info` beside the holder; by default, it names the host and the process.
+        With timeout=None, it waits forever; with timeout=0, not at all. Others see `info` beside the holder; by
+        default, it names the host and the process.
         """
         # While this call waits, the node sees only a shorter lease.
-        if ttl > TTL_MAX:
-            raise Refused(f"the ttl is {ttl} seconds; give at most {TTL_MAX}")
+        if not TTL_MIN <= ttl <= TTL_MAX:
+            raise Refused(f"the ttl is {ttl} seconds; give {TTL_MIN} to {TTL_MAX}")
+        timeout = math.inf if timeout is None else timeout
         waits = timeout > 0
         method, first_ttl = ("Lock", min(ttl, WAITING_TTL_MAX)) if waits else ("TryLock", ttl)
         deadline = now() + (timeout if waits else self._timeout)
         acquisition = {"resource": name, "owner": self.owner, "acquisition": 1 + secrets.randbits(63)}
         info = f"{socket.gethostname()}, pid {os.getpid()}" if info is None else info
         request = lock_pb2.LockRequest(**acquisition, ttl_ms=round(first_ttl * 1000), info=info)
+        busy, busy_at = None, -math.inf
         try:
             while True:
-                sent, reply = self.call(method, request, deadline, attempt_max=min(ATTEMPT_MAX, ttl / 3))
+                try:
+                    sent, reply = self.call(method, request, deadline, attempt_max=min(ATTEMPT_MAX, ttl / 3))
+                except TimeoutError as error:
+                    # The last attempt often has too little time even for a healthy node.
+                    raise (busy if now() < busy_at + ATTEMPT_MAX else error) from None
                 if reply.outcome == lock_pb2.OUTCOME_LOCKED and now() < certain_until(sent, reply):
                     return Hold(self, request, sent, reply, ttl)
-                if reply.outcome == lock_pb2.OUTCOME_BUSY and not waits:
-                    raise Busy(f"{name!r} is not free")
+                if reply.outcome in (lock_pb2.OUTCOME_BUSY, lock_pb2.OUTCOME_WAITING):
+                    holder = reply.owner.decode(errors="replace")
+                    busy, busy_at = Busy(f"{name!r} is held by {holder} ({reply.info})"), now()
+                    if not waits:
+                        raise busy
                 if reply.outcome != lock_pb2.OUTCOME_WAITING:
                     self._closed.wait(random.uniform(PAUSE_MIN, PAUSE_MAX))
         except BaseException:
@@ -209,14 +228,20 @@ class Client:
         for timeout in self._attempts(now() + self._timeout):
             statuses, errors = self._statuses(self._configured, timeout)
             ids = [status.cluster_id for status in statuses.values()]
-            for address, status in sorted(statuses.items(), key=lambda item: -item[1].map_revision):
-                if ids.count(status.cluster_id) > len(self._configured) / 2:
-                    names = [status.cluster, *(f"{id:016x}" for id in [status.cluster_id, *status.predecessors])]
-                    if wanted and wanted != names[0] and wanted.lower() not in names[1:]:
-                        raise Refused(f"{address} belongs to the cluster {names[0]} ({names[1]}), and not to {wanted}")
+            # Nodes with the wanted id come first, and of these the one with the newest map.
+            ranked = sorted(statuses.items(), key=lambda item: (not has_id(item[1], wanted), -item[1].map_revision))
+            for address, status in ranked:
+                has_majority = ids.count(status.cluster_id) > len(self._configured) / 2
+                if has_id(status, wanted) or has_majority and wanted in ("", status.cluster):
                     self._preferred = address
                     return status
-        raise TimeoutError(f"no majority of {self._configured} names the same cluster; the errors: {errors}")
+                if has_majority:
+                    found = f"{status.cluster} ({status.cluster_id:016x})"
+                    raise Refused(f"{address} belongs to the cluster {found}, and not to {wanted}")
+        raise TimeoutError(
+            f"no majority of {self._configured} names the same cluster; start more of these nodes, or give the id of "
+            f"the cluster. The errors: {errors}"
+        )
 
     def _learn_members(self, interval):
         while not self._closed.wait(interval):
@@ -229,7 +254,11 @@ class Client:
 
 
 class Hold:
-    """A granted lock that renews its lease. The event `ended` is set when the lock is lost or released."""
+    """A granted lock that renews its lease. The event `ended` is set when the lock is lost or released.
+
+    The end of a `with` block raises Lost if the hold knows of a loss. It learns of a forced release only when it renews
+    the lease.
+    """
 
     def __init__(self, client, request, sent, reply, ttl):
         self.token = reply.fencing_token
@@ -238,6 +267,7 @@ class Hold:
         self._identity = {"resource": request.resource, "owner": request.owner, "fencing_token": self.token}
         self._certain_until = certain_until(sent, reply)
         self._mutex = threading.RLock()
+        self._is_released = False
         # After a wait with a shorter lease, the first renewal is due at once.
         due = sent if request.ttl_ms < round(ttl * 1000) else self._renewal_time(sent)
         threading.Thread(target=self._renew, args=[due], daemon=True).start()
@@ -245,8 +275,11 @@ class Hold:
     def __enter__(self):
         return self
 
-    def __exit__(self, *_):
+    def __exit__(self, error, *_):
+        is_lost = not self._is_released and not self.is_held()
         self.release()
+        if is_lost and not error:
+            raise Lost(f"{self._identity['resource']!r} with the token {self.token} was lost before the work ended")
 
     def is_held(self):
         """Returns whether the lock is certainly held now. After False, the result is never True again."""
@@ -256,6 +289,7 @@ class Hold:
             return not self.ended.is_set()
 
     def release(self):
+        self._is_released = True
         self.ended.set()
         self._client.unlock(lock_pb2.UnlockRequest(**self._identity), self._ttl)
 

@@ -12,7 +12,7 @@ import grpc
 import pytest
 from kapu.v1 import lock_pb2, lock_pb2_grpc
 
-from kapu_client import TTL_MAX, WAITING_TTL_MAX, Busy, Client, Refused, partition_of
+from kapu_client import ATTEMPT_MAX, TTL_MAX, WAITING_TTL_MAX, Busy, Client, Lost, Refused, now, partition_of
 from nodes import LONG_MS, ROOT, TIMEOUT, Cluster, Node, free_address, poll
 
 LONG = LONG_MS / 1000
@@ -46,7 +46,7 @@ class Workers:
     def _work(self, worker, addresses, name):
         with Client(addresses, TIMEOUT) as client:
             while not self._stop.is_set():
-                with client.lock(name, ttl=4, timeout=TIMEOUT) as hold:
+                with contextlib.suppress(Lost), client.lock(name, ttl=4, timeout=TIMEOUT) as hold:
                     self._record(hold, "start")
                     time.sleep(0.005)  # The work, during which a second holder would record its token.
                     self._record(hold, "stop")
@@ -83,7 +83,7 @@ def test_the_client_learns_the_leader_from_a_forwarded_reply(cluster, follower, 
     poll(lambda: learned_leader() == cluster.leader(partition).address)
 
 
-@pytest.mark.parametrize("length, ttl", [(0, LONG), (20_000, LONG), (1, TTL_MAX + 1)])
+@pytest.mark.parametrize("length, ttl", [(0, LONG), (20_000, LONG), (1, TTL_MAX + 1), (1, -1)])
 def test_an_invalid_request_is_refused(client, length, ttl):
     """Symptoms: the long name timed out. The long lease was granted, and lost at its first renewal."""
     with pytest.raises(Refused):
@@ -109,6 +109,53 @@ def test_without_a_timeout_a_free_lock_is_granted_and_a_held_one_is_busy(client,
     """Symptom: a free lock timed out, too, so a job never ran."""
     with client.lock(name, LONG, timeout=0), pytest.raises(Busy):
         client.lock(name, LONG, timeout=0)
+
+
+def test_a_wait_for_a_held_lock_names_the_holder(client, name):
+    """Symptom: the error blamed a healthy node, and was the same as in an outage."""
+
+    def error():
+        with pytest.raises(TimeoutError) as raised:
+            client.lock(name, LONG, timeout=0.5)
+        return raised.value
+
+    with client.lock(name, LONG, timeout=None, info="job 7"):
+        # On a busy machine, a wait may end without any reply.
+        assert "job 7" in str(poll(error, lambda error: isinstance(error, Busy)))
+
+
+def test_an_outage_during_a_wait_is_not_called_busy(cluster, client, name):
+    client.lock(name, LONG, TIMEOUT)
+    call, replies = client.call, []
+
+    def kill_after_a_reply(method, request, deadline, **options):
+        if replies:
+            cluster.kill()
+            deadline = now() + 1.5 * ATTEMPT_MAX
+        replies.append(call(method, request, deadline, **options))
+        return replies[-1]
+
+    client.call, client.unlock = kill_after_a_reply, lambda *_: None
+    with pytest.raises(TimeoutError, match="did not succeed in time"):
+        client.lock(name, LONG, TIMEOUT)
+
+
+def test_a_block_that_has_lost_its_lock_fails(follower, client, name):
+    """Symptom: the program ended with the code 0, although another one had got the lock meanwhile."""
+    with pytest.raises(Lost), client.lock(name, 1.5, TIMEOUT) as hold:
+        follower.post("/v1/force-release", resource=name, fencing_token=hold.token)
+        assert hold.ended.wait(TIMEOUT)
+    with client.lock(name, LONG, TIMEOUT) as hold:
+        hold.release()
+
+
+def test_with_the_id_one_address_is_enough(cluster, tmp_path, name):
+    """Symptom: a job with two addresses did not start while one node was down. The command `kapu` did."""
+    cluster_id = cluster.nodes[0].status()["cluster_id"]
+    with Cluster(tmp_path, []) as other:
+        addresses = f"{other.addresses[0]}, {free_address()}, {cluster.nodes[0].url}"
+        with Client(addresses, TIMEOUT, cluster=cluster_id) as client, client.lock(name, LONG, TIMEOUT):
+            assert cluster.nodes[0].holder(name)
 
 
 def test_the_client_refuses_another_cluster_than_the_named_one(cluster, client, monkeypatch):
