@@ -31,9 +31,9 @@ const EPHEMERAL_NAME_BYTES_MAX: usize = RESOURCE_BYTES_MAX - EPHEMERAL_PREFIX.le
 /// A reason may repeat a value of the request. Only this many of its characters are sent.
 const REASON_CHARS_MAX: usize = 300;
 
-/// The advice for a call to Kahuna's other services, over gRPC or REST.
+/// The advice for a gRPC call to Kahuna's other services.
 pub fn advice_if_not_served(path: &str) -> Option<&'static str> {
-    let mut prefixes = ["/KeyValuer/", "/Sequencer/", "/v1/kv/"].into_iter();
+    let mut prefixes = ["/KeyValuer/", "/Sequencer/"].into_iter();
     let advice = "it serves only Kahuna's locks, and has no keys, sequences or transactions. See COMPATIBILITY.md";
     prefixes.any(|prefix| path.starts_with(prefix)).then_some(advice)
 }

@@ -26,7 +26,6 @@ use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouterExt as _};
 use utoipa_axum::routes;
 
 use super::entrance::{Answered, Entrance, LEADER_KEY};
-use super::kahuna;
 use super::large_replies::LargeReply;
 use crate::clock::millis;
 use crate::lock::{self, Outcome};
@@ -99,13 +98,16 @@ pub fn wrong_path(path: &str) -> Problem {
         _ if path.starts_with("/v3/") || path == "/version" => {
             "it serves etcd's locks, leases and elections only with gRPC. For locks over HTTP, see /openapi.json"
         }
+        _ if path.starts_with("/v1/kv/") || path.starts_with("/v1/session/") => {
+            "it has no keys. In place of Consul's locks, use POST /v1/lock. Of Kahuna's calls, it serves only those for locks; see COMPATIBILITY.md"
+        }
         _ if path.starts_with("/v1/locks/") => {
             "Kahuna's calls there are try-lock, try-extend, try-unlock and get-info; /openapi.json describes those of kapu"
         }
         _ if path.starts_with("/v1/lock/") => {
             "give the name of the lock as `resource`: in the query string of GET /v1/lock, or in the body of POST /v1/lock"
         }
-        _ => kahuna::advice_if_not_served(path).unwrap_or("/openapi.json describes its calls for locks"),
+        _ => "/openapi.json describes its calls for locks",
     };
     Problem::new(Kind::WrongPath, format!("kapu does not serve {path}; {advice}"))
 }
