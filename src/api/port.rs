@@ -171,7 +171,8 @@ impl Port {
     /// As [`Backend::check_cluster`]. Also logs a refusal, because retries at other nodes may hide it.
     pub fn check_cluster(&self, cluster: ClusterId, connection: &ConnectionState) -> Result<(), RequestError> {
         let result = self.backend.check_cluster(cluster);
-        if let (Err(RequestError::OtherCluster(own)), Some(client)) = (&result, connection.remote_address()) {
+        let client = connection.remote_address().filter(|_| !self.is_for_peers);
+        if let (Err(RequestError::OtherCluster(own)), Some(client)) = (&result, client) {
             self.other_cluster_warning.warn(
                 &*self.options.clock,
                 format_args!(

@@ -180,7 +180,7 @@ pub(crate) async fn serve(
         PeerService {
             frames,
             network,
-            http_clients: Arc::default(),
+            http_client_warning: Arc::default(),
         },
         stopped.clone(),
     );

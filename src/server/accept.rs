@@ -91,7 +91,7 @@ pub async fn accept(listener: TcpListener, bounds: Bounds, serve: impl Fn(Connec
             }
             continue;
         };
-        let state = ConnectionState::new(port.as_ref().map(|port| port.add_connection(from)));
+        let state = ConnectionState::new(from, port.as_ref());
         let mut deadline = SystemClock.sleep(bounds.start_max);
         match bounds.is_for_peers || bounds.security.authenticator.is_some() {
             true => deadline = slots.add_stranger(from.ip(), deadline),

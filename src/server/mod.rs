@@ -14,6 +14,7 @@ mod queued_calls;
 mod settings;
 mod slots;
 mod state;
+mod tally;
 #[cfg(test)]
 mod tests;
 

@@ -9,10 +9,10 @@
 //!
 //! An open stream is never closed for this limit, because it may renew a lease.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use super::tally::Tally;
 use crate::clock::SystemClock;
 use crate::limits::CONNECTION_STREAMS_RESERVED;
 use crate::warning::RareWarning;
@@ -26,8 +26,7 @@ pub(super) struct StreamsOfPort {
 
 #[derive(Default)]
 pub(super) struct Counts {
-    /// Only the connections that have a stream.
-    by_connection: BTreeMap<SocketAddr, usize>,
+    by_connection: Tally<SocketAddr>,
     /// The sum of `by_connection`.
     pub open: usize,
     pub max: usize,
@@ -95,39 +94,30 @@ impl StreamsOfPort {
 
 impl Counts {
     fn add(&mut self, client: SocketAddr) -> Result<(), TooManyStreams> {
-        let own = self.by_connection.entry(client).or_default();
+        let own = self.by_connection.of(client);
         let left = self.max.saturating_sub(self.open);
-        if *own >= left.max(CONNECTION_STREAMS_RESERVED) {
+        if own >= left.max(CONNECTION_STREAMS_RESERVED) {
             self.refused += 1;
             return Err(TooManyStreams {
                 max: self.max,
                 left,
-                of_connection: *own,
+                of_connection: own,
             });
         }
-        *own += 1;
+        self.by_connection.add(client);
         self.open += 1;
         Ok(())
     }
 
     fn remove(&mut self, client: SocketAddr) {
-        let own = self.by_connection.remove(&client).expect("the stream was added");
-        if own > 1 {
-            self.by_connection.insert(client, own - 1);
-        }
+        self.by_connection.remove(client);
         self.open -= 1;
     }
 
     /// Names a host, because a program may also leak connections that have a few streams each.
     fn warning(&self) -> String {
-        let mut by_host = BTreeMap::<_, usize>::new();
-        for (client, count) in &self.by_connection {
-            *by_host.entry(client.ip()).or_default() += count;
-        }
-        let (host, count) = by_host
-            .into_iter()
-            .max_by_key(|(_, count)| *count)
-            .expect("a stream is open");
+        let by_host = self.by_connection.grouped(|client| client.ip());
+        let (host, count) = by_host.greatest().expect("a stream is open");
         format!(
             "clients have {} open gRPC streams, and --streams-max is {}. The host {host} has the most: {count}. Check \
              whether its programs close their streams",
@@ -165,7 +155,7 @@ mod tests {
         assert_eq!(healthy.len(), MAX / 64);
         drop((leaked, healthy));
         let counts = port.counts();
-        assert_eq!((counts.open, counts.by_connection.len()), (0, 0));
+        assert_eq!((counts.open, counts.by_connection.greatest()), (0, None));
     }
 
     /// Symptom: the log named a healthy client that was refused, and none of those that had filled the node.

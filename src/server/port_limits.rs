@@ -20,7 +20,7 @@ pub(super) struct PortLimits {
 /// Counts one connection towards the limits of its port.
 pub(super) struct ConnectionLimits {
     port: PortLimits,
-    pub client: SocketAddr,
+    client: SocketAddr,
     pub unread: Arc<BacklogOfConnection>,
     pub unfinished: Arc<BacklogOfConnection>,
     pub queued_calls: Arc<QueueOfConnection>,

@@ -1,7 +1,7 @@
 //! The places for the connections of one port.
 //!
 //! A *stranger* is a connection that is not authenticated yet. One machine with many of them must not keep others out.
-//! So a full port closes a stranger, from the address that has the most.
+//! So a full port closes a stranger, from the host that has the most.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures_util::future::{FutureExt as _, select};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
+use super::tally::Tally;
 use crate::clock::{BoxFuture, Clock as _, SystemClock};
 use crate::limits::EVICTION_CANDIDATES_MAX;
 
@@ -32,9 +33,9 @@ pub struct Slot {
     _permit: OwnedSemaphorePermit,
 }
 
-/// Has only the hosts with a slot.
+/// The number of open connections of each host, for the warning about a full port.
 #[derive(Clone, Default)]
-struct SlotsByHost(Arc<Mutex<BTreeMap<IpAddr, usize>>>);
+struct SlotsByHost(Arc<Mutex<Tally<IpAddr>>>);
 
 impl Slots {
     pub fn new(count: usize) -> Self {
@@ -48,7 +49,7 @@ impl Slots {
     /// A free slot, or that of a stranger.
     pub async fn take(&mut self, host: IpAddr) -> Option<Slot> {
         let permit = self.take_permit().await?;
-        *self.by_host.lock().entry(host).or_default() += 1;
+        self.by_host.lock().add(host);
         Some(Slot {
             host,
             by_host: self.by_host.clone(),
@@ -58,19 +59,17 @@ impl Slots {
 
     /// The host with the most slots, and their number.
     pub fn busiest_host(&self) -> Option<(IpAddr, usize)> {
-        let by_host = self.by_host.lock();
-        let (host, count) = by_host.iter().max_by_key(|(_, count)| **count)?;
-        Some((*host, *count))
+        self.by_host.lock().greatest()
     }
 
     async fn take_permit(&mut self) -> Option<OwnedSemaphorePermit> {
-        if let Ok(slot) = Arc::clone(&self.free).try_acquire_owned() {
-            return Some(slot);
+        if let Ok(permit) = Arc::clone(&self.free).try_acquire_owned() {
+            return Some(permit);
         }
         self.evict()?;
         tokio::select! {
             biased;
-            slot = Arc::clone(&self.free).acquire_owned() => slot.ok(),
+            permit = Arc::clone(&self.free).acquire_owned() => permit.ok(),
             () = SystemClock.sleep(EVICTION_MAX) => None,
         }
     }
@@ -89,7 +88,7 @@ impl Slots {
     }
 
     fn evict(&mut self) -> Option<()> {
-        let (mut by_address, mut place) = (BTreeMap::new(), 0);
+        let (mut by_host, mut place) = (BTreeMap::new(), 0);
         while place < EVICTION_CANDIDATES_MAX
             && let Some((from, stranger)) = self.strangers.get(place)
         {
@@ -97,28 +96,24 @@ impl Slots {
                 self.strangers.remove(place);
                 continue;
             }
-            let (count, _oldest) = by_address.entry(*from).or_insert((0, Reverse(place)));
+            let (count, _oldest) = by_host.entry(*from).or_insert((0, Reverse(place)));
             *count += 1;
             place += 1;
         }
-        let (_, Reverse(oldest)) = by_address.into_values().max()?;
+        let (_, Reverse(oldest)) = by_host.into_values().max()?;
         self.strangers.remove(oldest).map(drop)
     }
 }
 
 impl SlotsByHost {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
+    fn lock(&self) -> MutexGuard<'_, Tally<IpAddr>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut by_host = self.by_host.lock();
-        let count = by_host.remove(&self.host).expect("the slot was counted");
-        if count > 1 {
-            by_host.insert(self.host, count - 1);
-        }
+        self.by_host.lock().remove(self.host);
     }
 }
 
@@ -139,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_stranger_of_the_busiest_address_is_evicted() {
+    fn the_oldest_stranger_of_the_busiest_host_is_evicted() {
         let mut slots = Slots::new(4);
         let add = |host| slots.add_stranger([10, 0, 0, host].into(), Box::pin(std::future::pending()));
         let [node, authenticated, first, second] = [1, 2, 2, 2].map(add);

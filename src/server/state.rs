@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::backlog::BacklogBytes;
 use super::open_streams::{OpenStream, TooManyStreams};
-use super::port_limits::{ConnectionLimits, PortUsage};
+use super::port_limits::{ConnectionLimits, PortLimits, PortUsage};
 use super::queued_calls::QueueOfConnection;
 use crate::limits;
 use crate::security::{Authenticated, Certificate, Evidence, Identity};
@@ -23,6 +23,7 @@ pub struct ConnectionState(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
+    remote_address: Option<SocketAddr>,
     /// `None` for a peer: its connection carries the requests of many clients.
     limits: Option<ConnectionLimits>,
     is_introduced: AtomicBool,
@@ -46,9 +47,10 @@ fn permits(cell: &OnceLock<Arc<Semaphore>>, count: usize) -> Arc<Semaphore> {
 }
 
 impl ConnectionState {
-    pub(super) fn new(limits: Option<ConnectionLimits>) -> Self {
+    pub(super) fn new(from: SocketAddr, port: Option<&PortLimits>) -> Self {
         Self(Arc::new(Shared {
-            limits,
+            remote_address: Some(from),
+            limits: port.map(|port| port.add_connection(from)),
             ..Shared::default()
         }))
     }
@@ -58,9 +60,9 @@ impl ConnectionState {
         extensions.get().cloned().unwrap_or_default()
     }
 
-    /// The address from which the client has connected. `None` for a peer.
+    /// The address from which the other side has connected. `None` for a call without a connection.
     pub fn remote_address(&self) -> Option<SocketAddr> {
-        self.0.limits.as_ref().map(|limits| limits.client)
+        self.0.remote_address
     }
 
     pub(super) fn set_tls(&self, certificate: Option<Certificate>) {

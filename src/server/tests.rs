@@ -249,13 +249,13 @@ impl ConnectionState {
     /// The only connection of a port for clients.
     pub(crate) fn with_limits() -> Self {
         let port = port_limits::PortLimits::new(limits::STREAMS_MAX_DEFAULT);
-        Self::new(Some(port.add_connection(([127, 0, 0, 1], 1).into())))
+        Self::new(([127, 0, 0, 1], 1).into(), Some(&port))
     }
 
     /// A new connection at a port that has no room for streams.
     pub(crate) fn at_port_full_of_streams() -> Self {
         let port = port_limits::PortLimits::new(0);
-        Self::new(Some(port.add_connection(([127, 0, 0, 1], 1).into())))
+        Self::new(([127, 0, 0, 1], 1).into(), Some(&port))
     }
 
     /// A connection that is closed after this many more unread bytes, and the counter of its earlier ones.

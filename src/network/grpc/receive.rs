@@ -58,54 +58,72 @@ pub(super) struct FrameService {
 pub(super) struct PeerService {
     pub frames: FrameService,
     pub network: GrpcNetwork,
-    pub http_clients: Arc<RareWarning>,
+    pub http_client_warning: Arc<RareWarning>,
+}
+
+/// What a request to the peer port asks for.
+enum Call {
+    Frames(PeerProtocol),
+    /// With its path behind [`FORWARDED_PATH`].
+    Forwarded(http::Uri),
+    OtherGrpc,
+    OtherHttp,
+}
+
+impl Call {
+    fn of(request: &http::Request<Body>) -> Self {
+        let path = request.uri().path();
+        if let Some(protocol) = PeerProtocol::ALL.into_iter().find(|protocol| protocol.path() == path) {
+            return Self::Frames(protocol);
+        }
+        match path.strip_prefix(FORWARDED_PATH).map(str::parse) {
+            Some(Ok(path)) => Self::Forwarded(path),
+            _ if server::is_grpc(request) => Self::OtherGrpc,
+            _ => Self::OtherHttp,
+        }
+    }
 }
 
 impl PeerService {
     async fn answer(self, mut request: http::Request<Body>) -> http::Response<Body> {
         let connection = ConnectionState::of(request.extensions());
-        let path = request.uri().path();
-        let protocol = PeerProtocol::ALL.into_iter().find(|protocol| protocol.path() == path);
-        if protocol.is_none() && !path.starts_with(FORWARDED_PATH) && !server::is_grpc(&request) {
+        let authenticator = self.network.security.authenticator.as_ref();
+        let denied = authenticator.and_then(|checks| checks.peer(&connection.evidence(request.headers())).err());
+        if denied.is_some() {
             connection.count_refusal();
-            return self.refuse_http_client();
         }
-        if let Some(authenticator) = &self.network.security.authenticator
-            && let Err(denied) = authenticator.peer(&connection.evidence(request.headers()))
-        {
-            connection.count_refusal();
-            return Status::unauthenticated(denied.to_string()).into_http();
-        }
-        if protocol.is_some() {
-            connection.introduce();
-        }
-        match protocol {
-            Some(PeerProtocol::Grpc) => {
+        match (Call::of(&request), denied) {
+            (Call::OtherHttp, _) => self.refuse_http_client(&connection),
+            (_, Some(denied)) => Status::unauthenticated(denied.to_string()).into_http(),
+            (Call::OtherGrpc, None) => Status::unimplemented(ONLY_FOR_PEERS).into_http(),
+            (Call::Frames(PeerProtocol::Grpc), None) => {
+                connection.introduce();
                 let mut grpc = tonic::server::Grpc::new(RawCodec).max_decoding_message_size(limits::FRAME_BYTES_MAX);
-                return grpc.client_streaming(self.frames, request).await;
+                grpc.client_streaming(self.frames, request).await
             }
-            Some(PeerProtocol::Rest) => {
-                return rest::reply(self.frames.receive(rest::frames(request.into_body())).await);
+            (Call::Frames(PeerProtocol::Rest), None) => {
+                connection.introduce();
+                rest::reply(self.frames.receive(rest::frames(request.into_body())).await)
             }
-            None => {}
+            (Call::Forwarded(path), None) => {
+                let Some(forwarded) = self.network.forwarded.get().map(Arc::clone) else {
+                    return Status::unavailable("this node does not serve clients yet").into_http();
+                };
+                connection.introduce();
+                *request.uri_mut() = path;
+                forwarded.answer(request).await
+            }
         }
-        let path = request.uri().path().strip_prefix(FORWARDED_PATH).map(str::parse);
-        let Some(Ok(path)) = path else {
-            return Status::unimplemented(ONLY_FOR_PEERS).into_http();
-        };
-        let Some(forwarded) = self.network.forwarded.get().map(Arc::clone) else {
-            return Status::unavailable("this node does not serve clients yet").into_http();
-        };
-        connection.introduce();
-        *request.uri_mut() = path;
-        forwarded.answer(request).await
     }
 
-    /// A gRPC error has the status 200. A REST client would take that for a grant, and a load balancer for health.
-    fn refuse_http_client(&self) -> http::Response<Body> {
+    /// Replies with 421, because a gRPC error has the HTTP status 200. A REST client would treat 200 as a grant, and a
+    /// load balancer would treat the port as healthy.
+    fn refuse_http_client(&self, connection: &ConnectionState) -> http::Response<Body> {
         let advice = "clients and load balancers need the address of --listen";
-        let warning = format_args!("an HTTP client has called the port for peers; {advice}");
-        self.http_clients.warn(&SystemClock, warning);
+        if let Some(from) = connection.remote_address() {
+            let warning = format_args!("an HTTP client has called the port for peers, from {from}; {advice}");
+            self.http_client_warning.warn(&SystemClock, warning);
+        }
         let mut response = http::Response::new(Body::new(format!("{ONLY_FOR_PEERS}; {advice}\n")));
         *response.status_mut() = http::StatusCode::MISDIRECTED_REQUEST;
         response
