@@ -36,8 +36,14 @@ pub fn start(path: &Path) -> Result<Arc<Lines>, Failure> {
             ));
             open(path, OFlags::empty())
         }
-        // A file server holds a lease on the file, and gives it up when asked.
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => open(path, OFlags::empty()),
+        // Another process, such as Samba, has a file lease (`F_SETLEASE`). A blocking open waits until that ends.
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            note(format_args!(
+                "waiting for another program to release the audit log {}",
+                path.display()
+            ));
+            open(path, OFlags::empty())
+        }
         opened => opened,
     };
     opened.map_err(|error| {
@@ -65,7 +71,7 @@ pub fn warning() -> Option<&'static str> {
         return Some("a write to its audit log hangs, so a stop would lose lines; check the disk or the reader");
     }
     let is_failing = IS_FAILING.load(Ordering::Relaxed);
-    is_failing.then_some("its audit log loses lines; the log of the node has the cause")
+    is_failing.then_some("its audit log loses lines; for the cause, see the ERROR lines of that node")
 }
 
 /// Call this at the end of the program.

@@ -50,8 +50,7 @@ def test_the_start_waits_for_a_file_lease(tmp_path):
             fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)
             fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_RDLCK)
             cluster.nodes[0].start()
-            # The kernel reports this as soon as another process asks for the file.
-            poll(lambda: fcntl.fcntl(file, fcntl.F_GETLEASE) == fcntl.F_UNLCK)
+            cluster.nodes[0].logs("waiting for another program to release the audit log")
         cluster.heal()
         poll(log.read_text)
     finally:

@@ -189,7 +189,8 @@ def test_invalid_input_over_rest_has_a_reason(follower, name, wrong, words):
 
 
 def test_a_call_for_keys_learns_that_only_locks_are_served(follower):
-    assert "only those for locks" in follower.post("/v1/kv/try-set").json()["detail"]
+    assert "Kahuna users" in follower.post("/v1/kv/try-set").json()["detail"]
+    assert "Consul users" in follower.send("PUT", "/v1/session/create").json()["detail"]
     with follower.channel() as channel, pytest.raises(grpc.RpcError, match="only Kahuna's locks"):
         channel.unary_unary("/KeyValuer/TrySetKeyValue")(b"", timeout=TIMEOUT)
 

@@ -99,7 +99,7 @@ pub fn wrong_path(path: &str) -> Problem {
             "it serves etcd's locks, leases and elections only with gRPC. For locks over HTTP, see /openapi.json"
         }
         _ if path.starts_with("/v1/kv/") || path.starts_with("/v1/session/") => {
-            "it has no keys. In place of Consul's locks, use POST /v1/lock. Of Kahuna's calls, it serves only those for locks; see COMPATIBILITY.md"
+            "it has no key-value store. Consul users: take locks with POST /v1/lock. Kahuna users: only /v1/locks/ is served; see COMPATIBILITY.md"
         }
         _ if path.starts_with("/v1/locks/") => {
             "Kahuna's calls there are try-lock, try-extend, try-unlock and get-info; /openapi.json describes those of kapu"
