@@ -2,9 +2,11 @@
 
     with Client(["10.0.0.1:2070", "10.0.0.2:2070", "10.0.0.3:2070"]) as client:
         with client.lock("orders/42", ttl=30, timeout=60) as hold:
-            while hold.is_held():
-                storage.write(data, fencing_token=hold.token)
+            for item in items:
+                if hold.is_held():
+                    storage.write(item, fencing_token=hold.token)
 
+`lock` raises Busy if the lock stays held, and the end of the block raises Lost if the lock was lost.
 All times are in seconds. Threads may share a client. It needs grpcio, xxhash, and the code that grpcio-tools generates
 from lock.proto, cluster.proto and map.proto. For TLS, give it `credentials=grpc.ssl_channel_credentials(ca, key, crt)`.
 
@@ -46,7 +48,7 @@ class Refused(Exception):
 
 
 class Busy(TimeoutError):
-    """The cluster works, but the lock was not free in time."""
+    """The lock was not free in time. The cluster has replied during the last two seconds of the wait."""
 
 
 class Lost(Exception):
@@ -73,8 +75,8 @@ def has_id(status, wanted):
 class Client:
     """The connections to the cluster that more than half of `addresses` belong to.
 
-    `cluster`, or else the variable KAPU_CLUSTER, has the name or the id that this cluster must have. With the id, one
-    address that replies is enough.
+    `cluster` is the expected name or id. The default is the variable KAPU_CLUSTER. With the id, no majority is needed:
+    one node that reports it is enough.
     """
 
     def __init__(self, addresses, timeout=10, status_interval=10, credentials=None, cluster=None):
@@ -86,8 +88,8 @@ class Client:
         self._timeout = timeout
         self._channels = {}
         self._ignored_until = {}
-        # Behind a load balancer, all other addresses may be blocked.
-        self._not_blocked = set(self._configured)
+        # The configured addresses, and those that have replied. A firewall may block all others.
+        self._reachable = set(self._configured)
         self._preferred = None
         self._turn = itertools.count()
         self._closed = threading.Event()
@@ -127,7 +129,9 @@ class Client:
                     sent, reply = self.call(method, request, deadline, attempt_max=min(ATTEMPT_MAX, ttl / 3))
                 except TimeoutError as error:
                     # The last attempt often has too little time even for a healthy node.
-                    raise (busy if now() < busy_at + ATTEMPT_MAX else error) from None
+                    if now() < busy_at + ATTEMPT_MAX:
+                        raise busy from error
+                    raise
                 if reply.outcome == lock_pb2.OUTCOME_LOCKED and now() < certain_until(sent, reply):
                     return Hold(self, request, sent, reply, ttl)
                 if reply.outcome in (lock_pb2.OUTCOME_BUSY, lock_pb2.OUTCOME_WAITING):
@@ -167,7 +171,7 @@ class Client:
                 self._handle_failure(error, address, partition)
                 cause = f"; {address}: {error.details()}"
             else:
-                self._not_blocked.add(address)
+                self._reachable.add(address)
                 self._preferred = address
                 self.leaders[partition] = dict(call.initial_metadata()).get("kapu-leader-address", address)
                 return sent, reply
@@ -181,11 +185,11 @@ class Client:
             self.leaders.pop(partition, None)
             if address == self._preferred:
                 self._preferred = None
-        # The majority has confirmed the id of the cluster, so "other-cluster" means that this address is outdated.
+        # The id of the cluster is confirmed, so "other-cluster" means that this address is outdated.
         if failure in (None, "stopping", "other-cluster"):
             self._ignored_until[address] = now() + IGNORE_TIME
         # Trying all blocked addresses in a row could use up a lease.
-        if failure is None and address not in self._not_blocked and not self._preferred:
+        if failure is None and address not in self._reachable and not self._preferred:
             self._preferred = configured = random.choice(self._usable(self._configured) or self._configured)
             self._ignored_until[configured] = 0
 
