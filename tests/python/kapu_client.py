@@ -68,8 +68,27 @@ def certain_until(sent, reply):
     return sent + 0.99 * reply.expires_in_ms / 1000 - 0.001
 
 
+def why_not_free(name, reply):
+    if reply.outcome == lock_pb2.OUTCOME_PAUSED:
+        return f"the cluster was recovered or restored, and grants no locks for {reply.expires_in_ms} ms"
+    return f"{name!r} is held by {reply.owner.decode(errors='replace')} ({reply.info})"
+
+
 def has_id(status, wanted):
     return wanted.lower() in (f"{id:016x}" for id in [status.cluster_id, *status.predecessors])
+
+
+def choose_status(statuses, addresses, wanted):
+    """The newest status of the cluster that more than half of the addresses belong to, or None.
+
+    If some nodes have the wanted id, only they count. One cluster may have been restored twice, so they can differ.
+    """
+    replaced = {id for status in statuses for id in status.predecessors}
+    with_id = [status for status in statuses if has_id(status, wanted) and status.cluster_id not in replaced]
+    statuses, voters = (with_id, len(with_id)) if with_id else (statuses, len(addresses))
+    ids = [status.cluster_id for status in statuses]
+    majority = [status for status in statuses if ids.count(status.cluster_id) > voters / 2]
+    return max(majority, key=lambda status: status.map_revision, default=None)
 
 
 class Client:
@@ -81,10 +100,11 @@ class Client:
 
     def __init__(self, addresses, timeout=10, status_interval=10, credentials=None, cluster=None):
         addresses = addresses.split(",") if isinstance(addresses, str) else addresses
+        addresses = [address.strip().removeprefix("http://").rstrip("/") for address in addresses]
         self._credentials = credentials
         self.owner = secrets.token_hex(16).encode()
         self.leaders = {}
-        self._configured = list(dict.fromkeys(address.strip().removeprefix("http://") for address in addresses))
+        self._configured = list(dict.fromkeys(filter(None, addresses)))
         self._timeout = timeout
         self._channels = {}
         self._ignored_until = {}
@@ -134,9 +154,8 @@ class Client:
                     raise
                 if reply.outcome == lock_pb2.OUTCOME_LOCKED and now() < certain_until(sent, reply):
                     return Hold(self, request, sent, reply, ttl)
-                if reply.outcome in (lock_pb2.OUTCOME_BUSY, lock_pb2.OUTCOME_WAITING):
-                    holder = reply.owner.decode(errors="replace")
-                    busy, busy_at = Busy(f"{name!r} is held by {holder} ({reply.info})"), now()
+                if reply.outcome != lock_pb2.OUTCOME_LOCKED:
+                    busy, busy_at = Busy(why_not_free(name, reply)), now()
                     if not waits:
                         raise busy
                 if reply.outcome != lock_pb2.OUTCOME_WAITING:
@@ -172,7 +191,7 @@ class Client:
                 cause = f"; {address}: {error.details()}"
             else:
                 self._reachable.add(address)
-                self._preferred = address
+                self._preferred, self._ignored_until[address] = address, 0
                 self.leaders[partition] = dict(call.initial_metadata()).get("kapu-leader-address", address)
                 return sent, reply
         raise TimeoutError(f"{method} of {request.resource!r} did not succeed in time{cause}")
@@ -231,20 +250,15 @@ class Client:
         errors = {}
         for timeout in self._attempts(now() + self._timeout):
             statuses, errors = self._statuses(self._configured, timeout)
-            ids = [status.cluster_id for status in statuses.values()]
-            # Nodes with the wanted id come first, and of these the one with the newest map.
-            ranked = sorted(statuses.items(), key=lambda item: (not has_id(item[1], wanted), -item[1].map_revision))
-            for address, status in ranked:
-                has_majority = ids.count(status.cluster_id) > len(self._configured) / 2
-                if has_id(status, wanted) or has_majority and wanted in ("", status.cluster):
-                    self._preferred = address
-                    return status
-                if has_majority:
+            if status := choose_status(statuses.values(), self._configured, wanted):
+                if wanted not in ("", status.cluster) and not has_id(status, wanted):
                     found = f"{status.cluster} ({status.cluster_id:016x})"
-                    raise Refused(f"{address} belongs to the cluster {found}, and not to {wanted}")
+                    raise Refused(f"{self._configured} belong to the cluster {found}, and not to {wanted}")
+                self._preferred = next(address for address, one in statuses.items() if one is status)
+                return status
         raise TimeoutError(
-            f"no majority of {self._configured} names the same cluster; start more of these nodes, or give the id of "
-            f"the cluster. The errors: {errors}"
+            f"no majority of {self._configured} names the same cluster; check these addresses, or give the current id "
+            f"of the cluster. The errors: {errors}"
         )
 
     def _learn_members(self, interval):

@@ -10,9 +10,10 @@ import time
 
 import grpc
 import pytest
-from kapu.v1 import lock_pb2, lock_pb2_grpc
+from kapu.v1 import cluster_pb2, lock_pb2, lock_pb2_grpc
 
-from kapu_client import ATTEMPT_MAX, TTL_MAX, WAITING_TTL_MAX, Busy, Client, Lost, Refused, now, partition_of
+from kapu_client import ATTEMPT_MAX, TTL_MAX, WAITING_TTL_MAX, Busy, Client, Lost, Refused
+from kapu_client import choose_status, now, partition_of
 from nodes import LONG_MS, ROOT, TIMEOUT, Cluster, Node, free_address, poll
 
 LONG = LONG_MS / 1000
@@ -153,9 +154,29 @@ def test_with_the_id_one_address_is_enough(cluster, tmp_path, name):
     """Symptom: a job with two addresses did not start while one node was down. The command `kapu` did."""
     cluster_id = cluster.nodes[0].status()["cluster_id"]
     with Cluster(tmp_path, []) as other:
-        addresses = f"{other.addresses[0]}, {free_address()}, {cluster.nodes[0].url}"
+        addresses = f"{other.addresses[0]}, {free_address()}, {cluster.nodes[0].url}/,"
         with Client(addresses, TIMEOUT, cluster=cluster_id) as client, client.lock(name, LONG, TIMEOUT):
             assert cluster.nodes[0].holder(name)
+
+
+def test_of_two_successors_of_the_wanted_cluster_the_one_with_more_addresses_counts():
+    """Symptom: the client chose the one with the greater map revision, and got a lock that was held in the other."""
+    old = cluster_pb2.StatusReply(cluster_id=1)
+    given_up = cluster_pb2.StatusReply(cluster_id=2, predecessors=[1], map_revision=9)
+    current = cluster_pb2.StatusReply(cluster_id=3, predecessors=[1], map_revision=5)
+
+    def choice(*statuses):
+        return choose_status(statuses, range(5), f"{1:016x}")
+
+    assert choice(given_up, current, current) == current
+    assert choice(old, old, old, current) == current
+    assert choice(given_up, current) is None
+
+
+def test_a_pause_is_not_reported_as_an_outage(client, name):
+    client.call = lambda *_, **__: (now(), lock_pb2.LockReply(outcome=lock_pb2.OUTCOME_PAUSED, expires_in_ms=700))
+    with pytest.raises(Busy, match="no locks for 700 ms"):
+        client.lock(name, LONG, timeout=0)
 
 
 def test_the_client_refuses_another_cluster_than_the_named_one(cluster, client, monkeypatch):
@@ -291,6 +312,14 @@ def test_behind_a_load_balancer_the_client_keeps_using_its_address(tmp_path, nam
             poll(lambda: client.status is not first)
             cluster.kill()
             assert [address == balancer for address in failed_addresses(client, name)] == [True, False] * 3
+
+
+def test_a_reply_makes_an_ignored_address_usable_again(cluster, name):
+    """Symptom: a load balancer was both preferred and ignored. A lease ended while all blocked nodes were tried."""
+    with Client(cluster.addresses[:1], TIMEOUT) as client:
+        client._ignored_until = dict.fromkeys(cluster.addresses, float("inf"))
+        client.call("Get", lock_pb2.GetRequest(resource=name), deadline=float("inf"))
+        assert client._usable([client._preferred])
 
 
 def test_the_client_changes_to_its_second_load_balancer(tmp_path, name):
