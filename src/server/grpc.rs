@@ -21,7 +21,12 @@ pub fn is_http1(version: Version) -> bool {
 /// segment of the path must also have a capital letter. All gRPC services have one, and no REST path has.
 /// gRPC-Web does not count, because its replies have another form.
 pub fn is_grpc<B>(request: &Request<B>) -> bool {
-    let service = request.uri().path().split('/').nth(1).unwrap_or_default();
+    is_grpc_at(request.uri().path(), request)
+}
+
+/// As [`is_grpc`], if the request had this path.
+pub fn is_grpc_at<B>(path: &str, request: &Request<B>) -> bool {
+    let service = path.split('/').nth(1).unwrap_or_default();
     let content_type = request.headers().get(CONTENT_TYPE);
     let suffix = content_type.and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
     !is_http1(request.version())

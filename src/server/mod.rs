@@ -38,7 +38,7 @@ use crate::security::channel::describe;
 pub use accept::{Bounds, descriptors_max};
 pub use backlog::BacklogBytes;
 use connection::Connection;
-pub use grpc::{grpc_timeout, is_grpc, is_http1};
+pub use grpc::{grpc_timeout, is_grpc, is_grpc_at, is_http1};
 pub use open_streams::{OpenStream, TooManyStreams};
 pub use port_limits::PortUsage;
 use queued_calls::QueueOfConnection;

@@ -76,8 +76,8 @@ impl Call {
         if let Some(protocol) = PeerProtocol::ALL.into_iter().find(|protocol| protocol.path() == path) {
             return Self::Frames(protocol);
         }
-        match path.strip_prefix(FORWARDED_PATH).map(str::parse) {
-            Some(Ok(path)) => Self::Forwarded(path),
+        match path.strip_prefix(FORWARDED_PATH).map(str::parse::<http::Uri>) {
+            Some(Ok(inner)) if server::is_grpc_at(inner.path(), request) => Self::Forwarded(inner),
             _ if server::is_grpc(request) => Self::OtherGrpc,
             _ => Self::OtherHttp,
         }

@@ -219,7 +219,12 @@ async fn a_peer_port_says_what_it_is_to_a_client() {
 async fn a_rest_call_fails_at_a_peer_port() {
     let listening = listen().await;
     let endpoint = Endpoint::from_shared(format!("http://{}", listening.address)).unwrap();
-    for (method, path) in [("GET", "/livez"), ("POST", "/v1/lock"), ("LOCK", "/v1/terraform/A")] {
+    for (method, path) in [
+        ("GET", "/livez"),
+        ("POST", "/v1/lock"),
+        ("LOCK", "/v1/terraform/A"),
+        ("LOCK", "/forwarded/v1/terraform/A"),
+    ] {
         let request = http::Request::builder().method(method).uri(path);
         let reply = tower::ServiceExt::oneshot(endpoint.connect_lazy(), request.body(Body::empty()).unwrap());
         assert_eq!(reply.await.unwrap().status(), 421, "{path}");
