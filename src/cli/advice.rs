@@ -30,7 +30,7 @@ pub fn needed_nodes(view: &ClusterView) -> Option<String> {
     ))
 }
 
-/// Names nodes that give clients the same address. Drained nodes have no clients, so they do not count.
+/// Names nodes that give clients the same address. Clients need no drained node, so it does not count.
 pub fn shared_address(view: &ClusterView) -> Option<String> {
     let mut by_address: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for info in view
@@ -47,7 +47,7 @@ pub fn shared_address(view: &ClusterView) -> Option<String> {
     ))
 }
 
-/// Names the nodes that have replied only through another node. Drained nodes have no clients, so they do not count.
+/// Names the nodes that have replied only through another node. Clients need no drained node, so it does not count.
 pub fn hidden_nodes(view: &ClusterView) -> Option<String> {
     let hidden = view.nodes.iter().filter(|node| node.direct_error.is_some());
     let hidden = Vec::from_iter(
