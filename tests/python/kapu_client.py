@@ -79,16 +79,18 @@ def has_id(status, wanted):
 
 
 def choose_status(statuses, addresses, wanted):
-    """The newest status of the cluster that more than half of the addresses belong to, or None.
+    """The newest status of the cluster to use, or None. PROTOCOL.md has the rules, under "Choose the cluster"."""
 
-    If some nodes have the wanted id, only they count. One cluster may have been restored twice, so they can differ.
-    """
+    def votes(status):
+        return sum(other.cluster_id in [status.cluster_id, *status.predecessors] for other in statuses)
+
     replaced = {id for status in statuses for id in status.predecessors}
-    with_id = [status for status in statuses if has_id(status, wanted) and status.cluster_id not in replaced]
-    statuses, voters = (with_id, len(with_id)) if with_id else (statuses, len(addresses))
-    ids = [status.cluster_id for status in statuses]
-    majority = [status for status in statuses if ids.count(status.cluster_id) > voters / 2]
-    return max(majority, key=lambda status: status.map_revision, default=None)
+    current = [status for status in statuses if status.cluster_id not in replaced]
+    with_id = [status for status in current if has_id(status, wanted)]
+    candidates = with_id or [status for status in current if votes(status) > len(addresses) / 2]
+    best = max(candidates, key=lambda status: (votes(status), status.map_revision), default=None)
+    is_tie = any(other.cluster_id != best.cluster_id and votes(other) == votes(best) for other in candidates)
+    return None if is_tie else best
 
 
 class Client:

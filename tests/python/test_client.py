@@ -159,18 +159,33 @@ def test_with_the_id_one_address_is_enough(cluster, tmp_path, name):
             assert cluster.nodes[0].holder(name)
 
 
-def test_of_two_successors_of_the_wanted_cluster_the_one_with_more_addresses_counts():
-    """Symptom: the client chose the one with the greater map revision, and got a lock that was held in the other."""
-    old = cluster_pb2.StatusReply(cluster_id=1)
-    given_up = cluster_pb2.StatusReply(cluster_id=2, predecessors=[1], map_revision=9)
-    current = cluster_pb2.StatusReply(cluster_id=3, predecessors=[1], map_revision=5)
+@pytest.mark.parametrize(
+    "replies, wanted, expected",
+    [
+        ("aab", "", "b"),  # Symptom: the old nodes had the majority, and granted a lock that was held in b.
+        ("ddb", "a", "d"),  # Symptom: the client chose b, because its map revision was greater.
+        ("bbcdd", "a", "c"),
+        ("ccde", "a", "c"),
+        ("bd-", "a", None),
+        ("abd", "", None),
+        ("a--", "a", "a"),
+        ("a--", "", None),
+        ("---", "a", None),
+        ("xxa", "a", "a"),
+        ("xxa", "", "x"),
+    ],
+)
+def test_the_choice_of_a_cluster(replies, wanted, expected):
+    """Each letter is an address of that cluster; - does not reply. b, d and e were restored from a, and c from b."""
+    predecessors = {"a": "", "b": "a", "c": "ab", "d": "a", "e": "a", "x": ""}
 
-    def choice(*statuses):
-        return choose_status(statuses, range(5), f"{1:016x}")
+    def status(cluster):
+        earlier, revision = map(ord, predecessors[cluster]), 9 if cluster == "b" else 1
+        return cluster_pb2.StatusReply(cluster_id=ord(cluster), predecessors=earlier, map_revision=revision)
 
-    assert choice(given_up, current, current) == current
-    assert choice(old, old, old, current) == current
-    assert choice(given_up, current) is None
+    statuses = [status(cluster) for cluster in replies.replace("-", "")]
+    chosen = choose_status(statuses, replies, wanted and f"{ord(wanted):016x}")
+    assert (chosen and chr(chosen.cluster_id)) == expected
 
 
 def test_a_pause_is_not_reported_as_an_outage(client, name):
