@@ -107,8 +107,11 @@ pub async fn accept(listener: TcpListener, bounds: Bounds, serve: impl Fn(Connec
 }
 
 fn full_port_warning(bounds: &Bounds, slots: &Slots) -> String {
-    let max = bounds.connections_max;
-    let mut text = format!("the limit of {max} connections on this port is reached; new connections are closed");
+    let (max, users) = (
+        bounds.connections_max,
+        if bounds.is_for_peers { "peers" } else { "clients" },
+    );
+    let mut text = format!("the port for {users} has reached its limit of {max} connections; new ones are closed");
     if let Some((host, count)) = slots.busiest_host() {
         text += &format!(". The host {host} has the most: {count}");
     }

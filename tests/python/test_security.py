@@ -135,7 +135,7 @@ def test_a_node_joins_while_strangers_fill_the_ports_and_is_removed(secure):
     new.logs("is a full member")
     for stranger in strangers:
         stranger.close()
-    assert not any("connections on this port is reached" in node.log.read_text() for node in secure.nodes)
+    assert not any("has reached its limit of" in node.log.read_text() for node in secure.nodes)
     secure.admin.run(secure.nodes[0], "node", "remove", 4, "--timeout", "50s")
     secure.nodes.pop().kill()
     expected = {("admit-requested", "node-4"), ("remove-requested", "admin")}

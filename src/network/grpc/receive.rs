@@ -89,10 +89,11 @@ impl PeerService {
         let connection = ConnectionState::of(request.extensions());
         let authenticator = self.network.security.authenticator.as_ref();
         let denied = authenticator.and_then(|checks| checks.peer(&connection.evidence(request.headers())).err());
-        if denied.is_some() {
+        let call = Call::of(&request);
+        if denied.is_some() || matches!(call, Call::OtherHttp) {
             connection.count_refusal();
         }
-        match (Call::of(&request), denied) {
+        match (call, denied) {
             (Call::OtherHttp, _) => self.refuse_http_client(&connection),
             (_, Some(denied)) => Status::unauthenticated(denied.to_string()).into_http(),
             (Call::OtherGrpc, None) => Status::unimplemented(ONLY_FOR_PEERS).into_http(),
