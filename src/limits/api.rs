@@ -6,6 +6,9 @@ use super::{PENDING_REQUESTS_MAX, REQUEST_BYTES_MAX};
 
 /// The maximum number of open streams and unary calls of one client connection. Above it they wait at the client.
 pub const CONNECTION_STREAMS_MAX: u32 = 4 * 1024;
+/// The maximum number of calls of one connection that are cancelled before the node has started them. Above it the
+/// connection is closed. During a pause of the node, all calls of a client may time out.
+pub const CONNECTION_CANCELLED_CALLS_MAX: usize = CONNECTION_STREAMS_MAX as usize;
 /// The default of `--streams-max`, which limits the open gRPC streams of a node. Unary calls do not count. Refusals
 /// begin earlier: with room for 100 more streams, a connection that has 100 gets no new one.
 pub const STREAMS_MAX_DEFAULT: usize = 64 * 1024;

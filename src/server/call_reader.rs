@@ -45,6 +45,10 @@ impl CallReader {
         }
     }
 
+    pub const fn has_read_cancellation(&self) -> bool {
+        self.frames.has_reset
+    }
+
     /// Repairs the bytes that were just read, which `buffer` has after `start`. Takes them back if they must wait.
     pub fn inspect(&mut self, buffer: &mut ReadBuf<'_>, start: usize) {
         let bytes = &mut buffer.filled_mut()[start..];

@@ -87,9 +87,15 @@ pub async fn serve<S>(
             request.extensions_mut().insert(state.clone());
             let service = service.clone();
             // hyper calls this closure in the task of the connection, and polls the future in a new task.
-            // The call counts as queued until that first poll.
+            // The call counts as queued until it starts there.
             let queued = state.queued_calls().map(QueueOfConnection::add_call);
+            let may_be_cancelled = state.has_cancelled_calls();
             async move {
+                if may_be_cancelled {
+                    // While this node hung, the client may have cancelled the call, and repeated it elsewhere. It must
+                    // not take a lock now. hyper drops a cancelled call only after it was pending once.
+                    tokio::task::yield_now().await;
+                }
                 drop(queued);
                 grpc::call_with_deadline(&SystemClock, service, request.map(Body::new)).await
             }

@@ -31,6 +31,7 @@ impl HttpSettings {
             .initial_connection_window_size(self.connection_window_bytes)
             .keep_alive_interval(self.ping_interval)
             .keep_alive_timeout(self.ping_interval)
+            .max_pending_accept_reset_streams(limits::CONNECTION_CANCELLED_CALLS_MAX)
             // h2 counts these resets over the whole life of a connection, so a limit could close a healthy one.
             .max_local_error_reset_streams(None);
         let Some(head_bytes_max) = self.http1_head_bytes_max else {

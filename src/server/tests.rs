@@ -8,8 +8,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
-use super::frames::HEADERS;
 use super::frames::tests::{DATA, frame};
+use super::frames::{HEADERS, RESET};
 use super::*;
 use crate::env::{Spawn as _, TokioSpawn};
 use crate::security::Security;
@@ -193,6 +193,34 @@ async fn a_burst_of_calls_waits_in_the_sockets() {
         let tasks = tasks.recv().await.unwrap();
         assert!(tasks <= tasks_max, "{tasks} tasks");
     }
+}
+
+/// Symptom: 21 calls timed out during a pause of the node. It then closed their connection, with its renewals.
+/// Fewer calls took their locks, although their client had given up.
+#[tokio::test]
+async fn calls_that_are_cancelled_before_they_are_read_do_not_start_or_close_their_connection() {
+    const SETTINGS: u8 = 4;
+    const CANCEL: u32 = 8;
+    let listener = bind("127.0.0.1:0").await.unwrap();
+    let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let tasks = serve_and_count_tasks(listener);
+    let mut streams = (1..).step_by(2);
+    let mut bytes = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
+    for stream in streams.by_ref().take(limits::CONNECTION_CANCELLED_CALLS_MAX) {
+        bytes.extend(burst_of(1, stream));
+        bytes.extend(frame(RESET, 0, stream, &CANCEL.to_be_bytes()));
+    }
+    let last = streams.next().unwrap();
+    bytes.extend(burst_of(1, last));
+    client.write_all(&bytes).await.unwrap();
+    let mut head = [0; 9];
+    while (head[3], &head[5..]) != (HEADERS, &last.to_be_bytes()[..]) {
+        client.read_exact(&mut head).await.expect("the connection stays open");
+        let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
+        client.read_exact(&mut vec![0; length as usize]).await.unwrap();
+    }
+    // A read may end between a call and its cancellation.
+    assert!(tasks.len() < 20, "{} calls have started", tasks.len());
 }
 
 /// Symptom: clients of HTTP/1.1 that did not read their replies filled the port for ever.
