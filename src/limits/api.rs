@@ -15,7 +15,8 @@ pub const STREAMS_MAX_DEFAULT: usize = 64 * 1024;
 /// Each connection may have this many gRPC streams, even if the node then exceeds `--streams-max`.
 pub const CONNECTION_STREAMS_RESERVED: usize = 8;
 /// The limit for queued calls: calls of clients whose task has not run yet. Above it, further bursts of calls wait.
-/// A turn empties the socket, so each thread and the oldest burst can exceed the limit by [`CONNECTION_STREAMS_MAX`].
+/// A turn empties the socket, so each thread and the oldest burst can exceed the limit by [`CONNECTION_STREAMS_MAX`]
+/// and [`CONNECTION_CANCELLED_CALLS_MAX`].
 pub const QUEUED_CALLS_MAX: usize = 1024;
 /// Each connection may queue this many calls without waiting. They do not count towards [`QUEUED_CALLS_MAX`].
 pub const QUEUED_CALLS_RESERVED: usize = 8;

@@ -19,6 +19,8 @@ mod tally;
 mod tests;
 
 use std::convert::Infallible;
+use std::future::poll_fn;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::TryFutureExt as _;
@@ -94,7 +96,7 @@ pub async fn serve<S>(
                 if may_be_cancelled {
                     // While this node hung, the client may have cancelled the call, and repeated it elsewhere. It must
                     // not take a lock now. hyper drops a cancelled call only after it was pending once.
-                    tokio::task::yield_now().await;
+                    yield_in_order().await;
                 }
                 drop(queued);
                 grpc::call_with_deadline(&SystemClock, service, request.map(Body::new)).await
@@ -117,4 +119,17 @@ pub async fn serve<S>(
             "a client or another node has not closed its connection within {STOP_GRACE:?}; the stop continues"
         ),
     }
+}
+
+/// Is pending once. Unlike with tokio's `yield_now`, tasks continue in the order in which they have yielded.
+async fn yield_in_order() {
+    let mut has_yielded = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }

@@ -210,15 +210,18 @@ async fn calls_that_are_cancelled_before_they_are_read_do_not_start_or_close_the
         bytes.extend(burst_of(1, stream));
         bytes.extend(frame(RESET, 0, stream, &CANCEL.to_be_bytes()));
     }
-    let last = streams.next().unwrap();
-    bytes.extend(burst_of(1, last));
+    let others = Vec::from_iter(streams.take(4));
+    bytes.extend(burst_of(others.len(), others[0]));
     client.write_all(&bytes).await.unwrap();
-    let mut head = [0; 9];
-    while (head[3], &head[5..]) != (HEADERS, &last.to_be_bytes()[..]) {
+    let (mut head, mut answered) = ([0; 9], Vec::new());
+    while answered.len() < others.len() {
         client.read_exact(&mut head).await.expect("the connection stays open");
         let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
         client.read_exact(&mut vec![0; length as usize]).await.unwrap();
+        let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]);
+        answered.extend((head[3] == HEADERS && others.contains(&stream)).then_some(stream));
     }
+    assert_eq!(answered, others, "waiters would join a line in another order");
     // A read may end between a call and its cancellation.
     assert!(tasks.len() < 20, "{} calls have started", tasks.len());
 }
