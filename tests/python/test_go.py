@@ -6,12 +6,10 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from kapu_client import partition_of
 
-from nodes import PARTITIONS, ROOT, TIMEOUT, environment, poll
+from nodes import ROOT, TIMEOUT, environment, poll
 
 LIBRARIES = Path("/usr/share/gocode")
-NAME = "orders/42"
 
 pytestmark = pytest.mark.skipif(
     not shutil.which("go") or not (LIBRARIES / "src/go.etcd.io/etcd/clientv3").exists(),
@@ -23,6 +21,8 @@ pytestmark = pytest.mark.skipif(
 def program(tmp_path_factory):
     folder = tmp_path_factory.mktemp("go")
     example = re.search(r"```go\n(.*?)```", (ROOT / "COMPATIBILITY.md").read_text(), re.DOTALL)[1]
+    # Other tests take the lock with the documented name.
+    example = example.replace('"orders/42"', 'os.Getenv("LOCK_NAME")')
     rest = Path(__file__).with_name("etcd_example.go").read_text()
     (folder / "main.go").write_text(f"{rest}\nfunc example(ctx context.Context, nodes []string) error {{\n{example}}}\n")
     variables = environment(GOPATH=LIBRARIES, GO111MODULE="off", CGO_ENABLED="0")
@@ -31,13 +31,13 @@ def program(tmp_path_factory):
 
 
 @pytest.fixture
-def start(program, follower):
+def start(program, follower, name):
     """Starts the example. It knows only the follower."""
     started = []
 
     def start():
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-        started.append(subprocess.Popen([program, follower.address], text=True, **pipes))
+        started.append(subprocess.Popen([program, follower.address], env=environment(LOCK_NAME=name), text=True, **pipes))
         return started[-1]
 
     yield start
@@ -51,14 +51,14 @@ def finish(process):
     assert process.returncode == 0, errors
 
 
-def test_the_example_hands_the_lock_over_after_a_leader_is_killed(start, cluster, follower):
+def test_the_example_hands_the_lock_over_after_a_leader_is_killed(start, cluster, follower, name, partition):
     first = start()
     token = int(first.stdout.readline())
     second = start()
-    poll(lambda: follower.waiters(NAME))
-    cluster.leader(partition_of(NAME, PARTITIONS)).kill()
-    assert follower.holder(NAME)["fencing_token"] == token
+    poll(lambda: follower.waiters(name))
+    cluster.leader(partition).kill()
+    assert follower.holder(name)["fencing_token"] == token
     finish(first)
-    assert token < int(second.stdout.readline()) == follower.holder(NAME)["fencing_token"]
+    assert token < int(second.stdout.readline()) == follower.holder(name)["fencing_token"]
     finish(second)
-    assert follower.holder(NAME) is None
+    assert follower.holder(name) is None
