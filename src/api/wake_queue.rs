@@ -6,13 +6,14 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Wake, Waker};
 
 use tokio::sync::mpsc::{self, UnboundedSender};
 
 use crate::clock::BoxFuture;
 use crate::env::Spawn;
 use crate::limits::WATCHERS_PER_ROUND;
+use crate::server::after_ready_tasks;
 
 /// The wakers of ready watches, oldest first. The channel needs no limit: a watch adds one entry for each future that
 /// it awaits.
@@ -41,20 +42,6 @@ impl WakeQueue {
             request.as_mut().poll(&mut Context::from_waker(&waker))
         }))
     }
-}
-
-/// Puts this task at the end of the queue of its thread. With several threads, `yield_now` of tokio may return before
-/// the other tasks have run.
-async fn after_ready_tasks() {
-    let mut has_waited = false;
-    poll_fn(|context| {
-        if std::mem::replace(&mut has_waited, true) {
-            return Poll::Ready(());
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
 }
 
 struct QueuedWaker {

@@ -96,7 +96,7 @@ pub async fn serve<S>(
                 if may_be_cancelled {
                     // While this node hung, the client may have cancelled the call, and repeated it elsewhere. It must
                     // not take a lock now. hyper drops a cancelled call only after it was pending once.
-                    yield_in_order().await;
+                    after_ready_tasks().await;
                 }
                 drop(queued);
                 grpc::call_with_deadline(&SystemClock, service, request.map(Body::new)).await
@@ -121,8 +121,9 @@ pub async fn serve<S>(
     }
 }
 
-/// Is pending once. Unlike with tokio's `yield_now`, tasks continue in the order in which they have yielded.
-async fn yield_in_order() {
+/// Puts this task at the end of the queue of its thread. `yield_now` of tokio does not: it resumes tasks in reverse
+/// order, and with several threads it may return before the other tasks have run.
+pub async fn after_ready_tasks() {
     let mut has_yielded = false;
     poll_fn(|context| {
         if std::mem::replace(&mut has_yielded, true) {
