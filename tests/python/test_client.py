@@ -126,7 +126,8 @@ def test_a_wait_for_a_held_lock_names_the_holder(client, name):
 
 
 def test_an_outage_during_a_wait_is_not_called_busy(cluster, client, name):
-    client.lock(name, LONG, TIMEOUT)
+    # The client must hold nothing: its renewal would kill the cluster minutes later, during another test.
+    assert cluster.nodes[0].post("/v1/lock", resource=name, owner="other", ttl_ms=LONG_MS).ok
     call, replies = client.call, []
 
     def kill_after_a_reply(method, request, deadline, **options):
