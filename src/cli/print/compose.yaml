@@ -18,7 +18,7 @@ x-node: &node
   <<: *container
   restart: unless-stopped
   stop_grace_period: 15s
-  mem_limit: 1g
+  mem_limit: 1536m
   healthcheck:
     test: [CMD, kapu, status, --timeout, 3s]
     interval: 5s
@@ -28,7 +28,7 @@ x-settings: &settings
   KAPU_PEER_LISTEN: 0.0.0.0:2071
   KAPU_TLS_DIR: /etc/kapu/tls
   KAPU_ACCESS: /etc/kapu/access/access.toml
-  KAPU_STATE_BYTES_MAX: "268435456" # a quarter of mem_limit
+  KAPU_STATE_BYTES_MAX: "268435456" # mem_limit must be four times this value, plus 512 MiB
 
 services:
   kapu-1:

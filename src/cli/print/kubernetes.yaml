@@ -125,7 +125,7 @@ spec:
             - {name: KAPU_TLS_DIR, value: /etc/kapu/tls}
             - {name: KAPU_ACCESS, value: /etc/kapu/access/access.toml}
             - {name: KAPU_OPEN_PROBES, value: "true"}
-            # A quarter of the memory limit. The rest is for snapshots, the log and connections.
+            # The memory limit must be four times this value, plus 512 MiB for clients that hang.
             - {name: KAPU_STATE_BYTES_MAX, value: "268435456"}
           ports:
             - {name: clients, containerPort: 2070}
@@ -145,8 +145,8 @@ spec:
             timeoutSeconds: 2
           # No CPU limit: a throttled leader sends its heartbeats late.
           resources:
-            requests: {cpu: 500m, memory: 1Gi}
-            limits: {memory: 1Gi}
+            requests: {cpu: 500m, memory: 1536Mi}
+            limits: {memory: 1536Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
