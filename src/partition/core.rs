@@ -303,9 +303,9 @@ impl Core {
         }
     }
 
-    fn change_role(&mut self) {
+    fn change_role(&mut self, now: Duration) {
         self.clock = None;
-        self.restart_balance();
+        self.restart_balance(now);
         self.pending.lose_leadership(&self.not_leader().into());
         self.watches.lose_leadership(self.applied);
         // The candidate may need the vote of this replica, so a hand-over ends only when the next leader is known.

@@ -725,6 +725,46 @@ fn leader_that_was_just_elected_leads_for_a_while() {
     assert_eq!(replicas.leader(), 0);
 }
 
+/// Symptom: the network dropped the large packets of a node. It got its leaderships back every few seconds, lost them
+/// with the first large entry, and 1.6 % of all calls failed.
+#[test]
+fn leadership_goes_back_later_after_each_short_term_of_the_preferred_replica() {
+    let mut replicas = replicas();
+    (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
+    replicas.elect(0);
+    let mut intervals_until_return = |term: Duration| {
+        (0..3).for_each(|at| replicas.node(at).now += term);
+        replicas.node(0).hand_over();
+        replicas.settle();
+        replicas.restart(0);
+        (1..100).find(|_| {
+            replicas.pass(limits::BALANCE_TICKS);
+            replicas.leader() == 0
+        })
+    };
+    let short = limits::STEADY_LEADERSHIP_MIN - Duration::from_millis(1);
+    for intervals in [1, 1, 2, 4, 8, 16, 32, 64, 64] {
+        assert_eq!(intervals_until_return(short), Some(intervals));
+    }
+    assert_eq!(intervals_until_return(limits::STEADY_LEADERSHIP_MIN), Some(1));
+}
+
+#[test]
+fn preferred_replica_hands_over_equally_soon_each_time_that_its_disk_is_slow() {
+    let mut replicas = replicas();
+    (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
+    replicas.elect(0);
+    let mut leads_while_slow = |slow: &[NodeId], intervals: u32| {
+        (0..3).for_each(|at| replicas.node(at).core.set_impaired_and_slow(&[], slow));
+        replicas.pass(intervals * limits::BALANCE_TICKS);
+        replicas.leader() == 0
+    };
+    for _ in 0..4 {
+        assert!(!leads_while_slow(&[NodeId(1)], 1));
+        assert!(leads_while_slow(&[], 8));
+    }
+}
+
 /// Node 1 leads, and node 3 has not replied for more than two election timeouts.
 fn replicas_with_a_silent_voter() -> Replicas {
     let mut replicas = replicas();

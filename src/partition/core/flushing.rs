@@ -172,7 +172,7 @@ impl Core {
         }
         if role_change.is_some() {
             effects.role_changed = true;
-            self.change_role();
+            self.change_role(now.monotonic);
         }
         for entry in apply {
             let hlc = match self.apply(&entry, now, &mut effects.entries) {

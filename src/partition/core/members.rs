@@ -1,6 +1,7 @@
 //! The members of a partition, and transfers of its leadership.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::Core;
 use crate::limits;
@@ -23,6 +24,8 @@ pub struct Balance {
     ticks: u32,
     /// After a failed attempt, the number of ticks until the next one.
     backoff: u32,
+    /// While the preferred replica leads: the monotonic time at which this replica has learned that.
+    preferred_since: Option<Duration>,
     /// The term in which an operator has chosen the leader; that leader stays.
     chosen_in: Option<Term>,
 }
@@ -102,12 +105,18 @@ impl Core {
     }
 
     /// Restarts the interval until the next automatic transfer, after a change of role: a new leader may have been
-    /// chosen on purpose.
-    pub(super) fn restart_balance(&mut self) {
-        self.balance.ticks = 0;
-        if self.following.placement().map(|placement| placement.voters[0]) == self.raft.leader() {
-            self.balance.backoff = 0;
+    /// chosen on purpose. The backoff ends only if the preferred replica has led for a while, because a node can be a
+    /// good follower and still fail as the leader.
+    pub(super) fn restart_balance(&mut self, now: Duration) {
+        let preferred = self.following.placement().map(|placement| placement.voters[0]);
+        let balance = &mut self.balance;
+        let was_steady = |since| now >= since + limits::STEADY_LEADERSHIP_MIN;
+        // The preferred replica transfers only if its own disk is slow. Earlier transfers must not delay that.
+        if balance.preferred_since.is_some_and(was_steady) || preferred == Some(self.raft.id()) {
+            balance.backoff = 0;
         }
+        balance.ticks = 0;
+        balance.preferred_since = (preferred.is_some() && preferred == self.raft.leader()).then_some(now);
     }
 
     /// The voter that should lead in place of this replica according to the map, if it is live and not slow. If this
