@@ -223,7 +223,7 @@ pub const BALANCE_TICKS: u32 = 50;
 /// The maximum number of ticks between two automatic attempts to transfer the leadership. The interval doubles after
 /// each failed attempt.
 pub const BALANCE_TICKS_MAX: u32 = 3200;
-/// An automatic transfer also counts as failed if the preferred replica then leads for less than this time.
+/// The interval also doubles if the preferred replica gets the leadership back, and loses it within this time.
 pub const STEADY_LEADERSHIP_MIN: Duration = Duration::from_secs(30);
 /// A node gives up its leaderships if its writes to the log take this many times as long as those of most nodes.
 pub const SLOW_DISK_FACTOR: u32 = 4;

@@ -4,6 +4,7 @@
 //! all events since the last flush. The core does no I/O, and the time is an argument.
 
 mod applying;
+mod balance;
 mod flushing;
 mod follow;
 mod invariants;
@@ -19,10 +20,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use self::balance::Balance;
 pub use self::flushing::{AppliedEntry, Effects, Flush};
 use self::follow::Following;
 use self::keeping::Checkpoints;
-use self::members::Balance;
 pub use self::members::Members;
 use crate::config::Keeping;
 use crate::hlc::Hlc;

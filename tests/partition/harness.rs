@@ -438,11 +438,17 @@ impl Bench {
 
     /// Gives the node a placement with these voters, the leader first.
     pub fn place(&mut self, voters: &[u64]) {
+        self.place_with(voters, &[]);
+    }
+
+    /// The same, with new priorities for the first nodes.
+    pub fn place_with(&mut self, voters: &[u64], priorities: &[u8]) {
+        let mut priorities = priorities.iter().copied();
         let members = self.core.members().newest;
         let node = |(id, member): (&NodeId, &Member)| {
             let node = MapNode {
                 peer_address: member.address.clone(),
-                priority: member.priority,
+                priority: priorities.next().unwrap_or(member.priority),
                 ..MapNode::default()
             };
             (*id, node)

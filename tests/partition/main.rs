@@ -1,6 +1,7 @@
 //! Tests of a partition's core: events in, effects out, without clock, disk or network.
 #![expect(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
+mod balance;
 mod flush;
 mod harness;
 mod stop;
@@ -670,98 +671,12 @@ fn last_voter_of_the_system_partition_cannot_be_removed_and_goes_on_leading() {
 }
 
 #[test]
-fn leadership_goes_back_by_itself_to_the_replica_that_is_preferred() {
-    let mut replicas = replicas();
-    (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
-    replicas.elect(1);
-    replicas.pass(4 * limits::BALANCE_TICKS);
-    assert_eq!(replicas.leader(), 0);
-}
-
-/// Symptom: a node whose reads hung gave its leadership away, and got it back a second later.
-#[test]
-fn leadership_goes_back_only_when_the_preferred_node_is_no_longer_impaired() {
-    let mut replicas = replicas();
-    (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
-    replicas.elect(1);
-    let mut leader_while_impaired = |node| {
-        replicas.node(1).core.set_impaired_and_slow(&[node], &[]);
-        replicas.pass(2 * limits::BALANCE_TICKS);
-        replicas.leader()
-    };
-    assert_eq!(leader_while_impaired(NodeId(1)), 1, "the leader stays");
-    assert_eq!(leader_while_impaired(NodeId(3)), 0, "only the preferred node matters");
-}
-
-#[test]
 fn transfer_prefers_a_voter_that_is_not_impaired() {
     for (impaired, successor) in [(2, 3), (3, 2)] {
         let mut replicas = replicas();
         replicas.elect(0);
         replicas.node(0).core.set_impaired_and_slow(&[NodeId(impaired)], &[]);
         assert_eq!(replicas.node(0).try_transfer_leader(None), Ok(NodeId(successor)));
-    }
-}
-
-/// A leader that was to be removed handed over, and got its leadership back before the new leader was asked to remove
-/// it.
-#[test]
-fn leader_that_was_just_elected_leads_for_a_while() {
-    let mut replicas = replicas();
-    (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
-    replicas.elect(0);
-    for _ in 1..limits::BALANCE_TICKS {
-        (0..3).for_each(|node| replicas.node(node).tick());
-        replicas.settle();
-    }
-    replicas.node(0).hand_over();
-    replicas.settle();
-    assert_eq!(replicas.leader(), 2);
-    // A replica that stops would never lead again.
-    replicas.restart(0);
-    replicas.pass(limits::BALANCE_TICKS - 1);
-    assert_eq!(replicas.leader(), 2);
-    replicas.pass(1);
-    assert_eq!(replicas.leader(), 0);
-}
-
-/// Symptom: the network dropped the large packets of a node. It got its leaderships back every few seconds, lost them
-/// with the first large entry, and 1.6 % of all calls failed.
-#[test]
-fn leadership_goes_back_later_after_each_short_term_of_the_preferred_replica() {
-    let mut replicas = replicas();
-    (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
-    replicas.elect(0);
-    let mut intervals_until_return = |term: Duration| {
-        (0..3).for_each(|at| replicas.node(at).now += term);
-        replicas.node(0).hand_over();
-        replicas.settle();
-        replicas.restart(0);
-        (1..100).find(|_| {
-            replicas.pass(limits::BALANCE_TICKS);
-            replicas.leader() == 0
-        })
-    };
-    let short = limits::STEADY_LEADERSHIP_MIN - Duration::from_millis(1);
-    for intervals in [1, 1, 2, 4, 8, 16, 32, 64, 64] {
-        assert_eq!(intervals_until_return(short), Some(intervals));
-    }
-    assert_eq!(intervals_until_return(limits::STEADY_LEADERSHIP_MIN), Some(1));
-}
-
-#[test]
-fn preferred_replica_hands_over_equally_soon_each_time_that_its_disk_is_slow() {
-    let mut replicas = replicas();
-    (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
-    replicas.elect(0);
-    let mut leads_while_slow = |slow: &[NodeId], intervals: u32| {
-        (0..3).for_each(|at| replicas.node(at).core.set_impaired_and_slow(&[], slow));
-        replicas.pass(intervals * limits::BALANCE_TICKS);
-        replicas.leader() == 0
-    };
-    for _ in 0..4 {
-        assert!(!leads_while_slow(&[NodeId(1)], 1));
-        assert!(leads_while_slow(&[], 8));
     }
 }
 
@@ -817,53 +732,8 @@ fn transfer_never_chooses_a_silent_voter() {
     assert_eq!(replicas.node(0).try_transfer_leader(None), Ok(NodeId(2)));
 }
 
-/// A requested handover was reverted a second later, because the new leader was not the preferred one.
-#[test]
-fn requested_leader_stays_until_another_is_elected() {
-    let mut replicas = replicas();
-    (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
-    replicas.elect(0);
-    replicas.node(0).transfer_leader(harness::node(2));
-    replicas.settle();
-    assert_eq!(replicas.leader(), 1);
-    replicas.pass(20 * limits::BALANCE_TICKS);
-    assert_eq!(replicas.leader(), 1, "it stays");
-    replicas.node(1).hand_over();
-    replicas.settle();
-    let next = replicas.leader();
-    assert_ne!(next, 1);
-    replicas.pass(4 * limits::BALANCE_TICKS);
-    assert_eq!(replicas.leader(), 0, "the next leader was not requested");
-}
-
-#[test]
-fn requested_leader_that_already_leads_stays_too() {
-    let mut replicas = replicas();
-    replicas.elect(1);
-    replicas.node(1).transfer_leader(harness::node(2));
-    replicas.pass(20 * limits::BALANCE_TICKS);
-    assert_eq!(replicas.leader(), 1);
-}
-
 #[test]
 fn single_node_cannot_hand_over() {
     let mut node = Bench::single();
     assert!(node.hand_over().is_set());
-}
-
-/// One slow write does not keep the leader of an idle partition where it is.
-#[test]
-fn preferred_replica_leads_again_after_one_slow_write() {
-    let mut replicas = replicas();
-    (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
-    replicas.elect(1);
-    replicas.node(1).propose("a");
-    replicas.node(1).flush();
-    for _ in 0..8 {
-        replicas.node(1).tick();
-    }
-    replicas.settle();
-    assert_eq!(replicas.leader(), 1);
-    replicas.pass(200 * limits::BALANCE_TICKS);
-    assert_eq!(replicas.leader(), 0, "after {} idle ticks", 200 * limits::BALANCE_TICKS);
 }

@@ -1,13 +1,12 @@
-//! The members of a partition, and transfers of its leadership.
+//! The members of a partition, and the transfers of its leadership that others ask for.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::Core;
 use crate::limits;
 use crate::partition::event::{AdminCallback, AdminRefusal};
 use crate::raft::{FollowerStatus, Membership, Standing};
-use crate::types::{NodeId, Term};
+use crate::types::NodeId;
 
 /// The current memberships of a partition.
 #[derive(Clone, Debug)]
@@ -16,18 +15,6 @@ pub struct Members {
     pub newest: Arc<Membership>,
     /// The latest membership that is applied. Nodes that are missing in it are permanently removed.
     pub applied: Arc<Membership>,
-}
-
-/// The state of automatic leadership transfers to the preferred leader.
-#[derive(Default)]
-pub struct Balance {
-    ticks: u32,
-    /// After a failed attempt, the number of ticks until the next one.
-    backoff: u32,
-    /// While the preferred replica leads: the monotonic time at which this replica has learned that.
-    preferred_since: Option<Duration>,
-    /// The term in which an operator has chosen the leader; that leader stays.
-    chosen_in: Option<Term>,
 }
 
 impl Core {
@@ -72,7 +59,7 @@ impl Core {
     }
 
     /// Whether a follower is live and almost up to date.
-    fn is_close(&self, follower: &FollowerStatus) -> bool {
+    pub(super) fn is_close(&self, follower: &FollowerStatus) -> bool {
         let last = self.raft.log().last().index;
         follower.is_live && follower.matched.0 + limits::CAUGHT_UP_ENTRIES_MAX >= last.0
     }
@@ -87,7 +74,7 @@ impl Core {
         }
         let to = match to {
             Some(to) if to == self.raft.id() => {
-                self.balance.chosen_in = Some(self.raft.term());
+                self.note_chosen(self.raft.term());
                 Some(to)
             }
             Some(to) if !self.raft.membership().has_vote(to) => return reply(Err(AdminRefusal::NoVoter(to))),
@@ -97,81 +84,5 @@ impl Core {
             to => self.raft.transfer_leader_as_asked(to),
         };
         reply(to.ok_or(AdminRefusal::NoSuccessor));
-    }
-
-    /// Records that an operator has chosen this replica as the leader of `term`.
-    pub(super) const fn note_chosen(&mut self, term: Term) {
-        self.balance.chosen_in = Some(term);
-    }
-
-    /// Restarts the interval until the next automatic transfer, after a change of role: a new leader may have been
-    /// chosen on purpose. The backoff ends only if the preferred replica has led for a while, because a node can be a
-    /// good follower and still fail as the leader.
-    pub(super) fn restart_balance(&mut self, now: Duration) {
-        let preferred = self.following.placement().map(|placement| placement.voters[0]);
-        let balance = &mut self.balance;
-        let was_steady = |since| now >= since + limits::STEADY_LEADERSHIP_MIN;
-        // The preferred replica transfers only if its own disk is slow. Earlier transfers must not delay that.
-        if balance.preferred_since.is_some_and(was_steady) || preferred == Some(self.raft.id()) {
-            balance.backoff = 0;
-        }
-        balance.ticks = 0;
-        balance.preferred_since = (preferred.is_some() && preferred == self.raft.leader()).then_some(now);
-    }
-
-    /// The voter that should lead in place of this replica according to the map, if it is live and not slow. If this
-    /// leader is slow, any voter that is not slow may replace it. A leader that an operator has chosen stays until it
-    /// loses the leadership.
-    pub(super) fn next_leader(&self) -> Option<FollowerStatus> {
-        let placement = self.following.placement().filter(|_| self.raft.may_serve())?;
-        let is_old = placement.revision < self.raft.membership().revision();
-        if is_old || self.balance.chosen_in == Some(self.raft.term()) {
-            return None;
-        }
-        match placement.voters[0] {
-            _ if self.raft.is_slow(self.raft.id()) => self.faster_voter(&placement.voters),
-            first if first == self.raft.id() || self.raft.is_slow(first) => None,
-            first => self.raft.live_follower(first),
-        }
-    }
-
-    /// The best of `voters` that is live and not slow. The partition number breaks a tie, so that one voter does
-    /// not get all leaderships.
-    fn faster_voter(&self, voters: &[NodeId]) -> Option<FollowerStatus> {
-        let members = self.raft.membership().members();
-        let live = voters.iter().filter_map(|node| self.raft.live_follower(*node));
-        let mut best: Vec<_> = live
-            .filter(|voter| members[&voter.node].is_voter && !self.raft.is_slow(voter.node))
-            .collect();
-        let rank = |voter: &FollowerStatus| (self.can_take_over(voter), members[&voter.node].priority);
-        let highest = best.iter().map(rank).max()?;
-        best.retain(|voter| rank(voter) == highest);
-        // With n nodes, a node leads every n-th partition. So `partition % 2` can be equal for all of its partitions,
-        // while `partition / n` counts them: 0, 1, 2.
-        let turn = self.partition.0 as usize / self.following.node_count()?;
-        Some(best.swap_remove(turn % best.len()))
-    }
-
-    fn can_take_over(&self, follower: &FollowerStatus) -> bool {
-        self.is_close(follower) && !self.raft.is_impaired(follower.node)
-    }
-
-    /// Transfers the leadership to [`Core::next_leader`] at intervals, if that replica is up to date and not
-    /// impaired. Until then, this leader stays awake.
-    pub(super) fn balance(&mut self) {
-        let next = self.next_leader();
-        let balance = &mut self.balance;
-        balance.ticks += u32::from(next.is_some());
-        let Some(next) = next.filter(|_| balance.ticks >= limits::BALANCE_TICKS.max(balance.backoff)) else {
-            return;
-        };
-        balance.ticks = 0;
-        // If all disks are slow, an election would only add more writes.
-        let all_may_be_slow = self.raft.writes_raise_timeout() && !self.raft.is_slow(self.raft.id());
-        let may_begin = self.can_take_over(&next) && !self.raft.change_is_under_way() && !all_may_be_slow;
-        if may_begin && self.raft.transfer_leader_to(next.node) {
-            let backoff = limits::BALANCE_TICKS.max(2 * self.balance.backoff);
-            self.balance.backoff = backoff.min(limits::BALANCE_TICKS_MAX);
-        }
     }
 }

@@ -1,0 +1,135 @@
+//! Automatic transfers of the leadership: to the preferred replica, and away from a slow disk.
+//!
+//! The *preferred* replica is the first voter of the partition in the cluster map.
+
+use std::time::Duration;
+
+use super::Core;
+use crate::limits;
+use crate::raft::FollowerStatus;
+use crate::types::{NodeId, Term};
+
+/// The state of the automatic transfers.
+#[derive(Default)]
+pub struct Balance {
+    ticks: u32,
+    /// After a failed attempt, the number of ticks until the next one.
+    backoff: u32,
+    trial: Trial,
+    /// The term in which an operator has chosen the leader; that leader stays.
+    chosen_in: Option<Term>,
+}
+
+/// How well the preferred replica has led. A node can be a good follower, and still fail as the leader.
+#[derive(Default)]
+struct Trial {
+    node: Option<NodeId>,
+    /// While it leads: the monotonic time at which this replica has learned that.
+    leads_since: Option<Duration>,
+    /// The number of ticks before it gets the leadership back. This doubles with each transfer to it, until it has led
+    /// for [`limits::STEADY_LEADERSHIP_MIN`].
+    pause: u32,
+}
+
+impl Core {
+    /// Records that an operator has chosen this replica as the leader of `term`.
+    pub(super) const fn note_chosen(&mut self, term: Term) {
+        self.balance.chosen_in = Some(term);
+    }
+
+    /// Restarts the interval until the next automatic transfer, after a change of role: a new leader may have been
+    /// chosen on purpose.
+    pub(super) fn restart_balance(&mut self, now: Duration) {
+        let preferred = self.following.placement().map(|placement| placement.voters[0]);
+        let Balance {
+            ticks, backoff, trial, ..
+        } = &mut self.balance;
+        *ticks = 0;
+        let was_steady = |since| now >= since + limits::STEADY_LEADERSHIP_MIN;
+        if trial.leads_since.take().is_some_and(was_steady) || trial.node != preferred {
+            *trial = Trial {
+                node: preferred,
+                ..Trial::default()
+            };
+        }
+        if preferred.is_some() && preferred == self.raft.leader() {
+            trial.leads_since = Some(now);
+            if std::mem::take(backoff) > 0 {
+                trial.pause = doubled(trial.pause);
+            }
+        }
+    }
+
+    /// The voter that should lead in place of this replica according to the map, if it is live and not slow. If this
+    /// leader is slow, any voter that is not slow may replace it. A leader that an operator has chosen stays until it
+    /// loses the leadership.
+    pub(super) fn next_leader(&self) -> Option<FollowerStatus> {
+        let placement = self.following.placement().filter(|_| self.raft.may_serve())?;
+        let is_old = placement.revision < self.raft.membership().revision();
+        if is_old || self.balance.chosen_in == Some(self.raft.term()) {
+            return None;
+        }
+        match placement.voters[0] {
+            _ if self.raft.is_slow(self.raft.id()) => self.faster_voter(&placement.voters),
+            first if first == self.raft.id() || self.raft.is_slow(first) => None,
+            first => self.raft.live_follower(first),
+        }
+    }
+
+    /// The best of `voters` that is live and not slow. The partition number breaks a tie, so that one voter does
+    /// not get all leaderships.
+    fn faster_voter(&self, voters: &[NodeId]) -> Option<FollowerStatus> {
+        let members = self.raft.membership().members();
+        let live = voters.iter().filter_map(|node| self.raft.live_follower(*node));
+        let mut best: Vec<_> = live
+            .filter(|voter| members[&voter.node].is_voter && !self.raft.is_slow(voter.node))
+            .collect();
+        let rank = |voter: &FollowerStatus| (self.can_take_over(voter), members[&voter.node].priority);
+        let highest = best.iter().map(rank).max()?;
+        best.retain(|voter| rank(voter) == highest);
+        // With n nodes, a node leads every n-th partition. So `partition % 2` can be equal for all of its partitions,
+        // while `partition / n` counts them: 0, 1, 2.
+        let turn = self.partition.0 as usize / self.following.node_count()?;
+        Some(best.swap_remove(turn % best.len()))
+    }
+
+    fn can_take_over(&self, follower: &FollowerStatus) -> bool {
+        self.is_close(follower) && !self.raft.is_impaired(follower.node)
+    }
+
+    /// The number of ticks that `next` must wait because of its short terms. It does not wait if this replica is a bad
+    /// leader too: if its disk is slow, or if a third voter has a higher priority.
+    fn pause_for(&self, next: NodeId) -> u32 {
+        let (own, members) = (self.raft.id(), self.raft.membership().members());
+        let priority = members.get(&own).map(|member| member.priority);
+        let is_outranked = members
+            .iter()
+            .any(|(node, member)| *node != next && member.is_voter && Some(member.priority) > priority);
+        match self.balance.trial.node == Some(next) && !self.raft.is_slow(own) && !is_outranked {
+            true => self.balance.trial.pause,
+            false => 0,
+        }
+    }
+
+    /// Transfers the leadership to [`Core::next_leader`] at intervals, if that replica is up to date and not
+    /// impaired. Until then, this leader stays awake.
+    pub(super) fn balance(&mut self) {
+        let Some(next) = self.next_leader() else { return };
+        let interval = limits::BALANCE_TICKS.max(self.balance.backoff);
+        self.balance.ticks += 1;
+        if self.balance.ticks < interval.max(self.pause_for(next.node)) {
+            return;
+        }
+        self.balance.ticks = 0;
+        // If all disks are slow, an election would only add more writes.
+        let all_may_be_slow = self.raft.writes_raise_timeout() && !self.raft.is_slow(self.raft.id());
+        let may_begin = self.can_take_over(&next) && !self.raft.change_is_under_way() && !all_may_be_slow;
+        if may_begin && self.raft.transfer_leader_to(next.node) {
+            self.balance.backoff = doubled(self.balance.backoff);
+        }
+    }
+}
+
+fn doubled(ticks: u32) -> u32 {
+    (2 * ticks).clamp(limits::BALANCE_TICKS, limits::BALANCE_TICKS_MAX)
+}
