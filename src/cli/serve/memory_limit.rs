@@ -4,21 +4,33 @@
 
 use std::path::Path;
 
-use crate::limits::MEMORY_PER_STATE_BYTE;
+use crate::limits::{BACKLOG_BYTES_MAX, MEMORY_PER_STATE_BYTE};
+
+/// The memory for clients that hang: their unread replies, and their unfinished requests.
+const FOR_CLIENTS: u64 = 2 * BACKLOG_BYTES_MAX as u64;
 
 pub fn warn_if_low(state_bytes_max: usize) {
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let Some(limit) = lowest_limit(&groups, Path::new("/sys/fs/cgroup")) else {
         return;
     };
-    let fitting = limit / MEMORY_PER_STATE_BYTE;
-    if fitting < state_bytes_max as u64 {
-        tracing::warn!(
+    if let Some(warning) = warning(limit, state_bytes_max as u64) {
+        tracing::warn!("{warning}");
+    }
+}
+
+/// Only too little memory for the locks is worth a warning, because a restart frees the memory of clients.
+fn warning(limit: u64, state_bytes_max: u64) -> Option<String> {
+    let for_locks = state_bytes_max.saturating_mul(MEMORY_PER_STATE_BYTE);
+    let needed = for_locks.saturating_add(FOR_CLIENTS);
+    let fitting = (limit - FOR_CLIENTS.min(limit / 2)) / MEMORY_PER_STATE_BYTE;
+    (limit < for_locks).then(|| {
+        format!(
             "this process may use only {limit} bytes of memory, which is less than {MEMORY_PER_STATE_BYTE} times \
              --state-bytes-max ({state_bytes_max}). With many locks, the system will end this node, also after each \
-             restart. Raise the memory limit, or give all nodes --state-bytes-max {fitting}"
-        );
-    }
+             restart. Raise the memory limit to {needed}, or give all nodes --state-bytes-max {fitting}"
+        )
+    })
 }
 
 /// The lowest memory limit of these control groups of Linux and of their parents. In a container, the path of a group
@@ -47,6 +59,16 @@ fn lowest_limit(groups: &str, root: &Path) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_advice_leaves_memory_for_clients() {
+        const MIB: u64 = 1024 * 1024;
+        for (limit, fitting) in [(1536 * MIB, 256 * MIB), (256 * MIB, 32 * MIB)] {
+            let advice = format!("to {}, or give all nodes --state-bytes-max {fitting}", 4608 * MIB);
+            assert!(warning(limit, 1024 * MIB).unwrap().ends_with(&advice));
+            assert_eq!(warning(limit, fitting), None);
+        }
+    }
 
     /// Symptom: in containers of 256 MiB, all nodes ended at 461,000 locks and after each start, without a warning.
     #[test]
