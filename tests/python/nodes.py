@@ -98,7 +98,10 @@ class Node:
         self.process.send_signal(signal.SIGSTOP)
 
     def is_ready(self):
-        assert self.process.poll() is None, f"node {self.number} has exited:\n{self.log.read_text()}"
+        if (code := self.process.poll()) is not None:
+            # Only one test fails: the next one starts the node again.
+            self.kill()
+            raise AssertionError(f"node {self.number} has exited with {code}:\n{self.log.read_text()}")
         try:
             return self.send_once("GET", "/readyz").ok
         except requests.ConnectionError:

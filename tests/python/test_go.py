@@ -21,7 +21,7 @@ pytestmark = pytest.mark.skipif(
 def program(tmp_path_factory):
     folder = tmp_path_factory.mktemp("go")
     example = re.search(r"```go\n(.*?)```", (ROOT / "COMPATIBILITY.md").read_text(), re.DOTALL)[1]
-    # Other tests take the lock with the documented name.
+    # Each test has a lock of its own.
     example = example.replace('"orders/42"', 'os.Getenv("LOCK_NAME")')
     rest = Path(__file__).with_name("etcd_example.go").read_text()
     (folder / "main.go").write_text(f"{rest}\nfunc example(ctx context.Context, nodes []string) error {{\n{example}}}\n")

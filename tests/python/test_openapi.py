@@ -8,7 +8,7 @@ from pathlib import Path
 
 import schemathesis
 
-from nodes import TIMEOUT
+from nodes import TIMEOUT, Cluster
 
 OPTIONS = [
     "--checks=all",
@@ -56,10 +56,13 @@ def test_each_call_says_which_error_may_have_taken_effect(follower):
             assert "urn:kapu:" in text and ("may have taken effect" in text) == (status == "504")
 
 
-def test_the_replies_match_the_openapi_description(follower, tmp_path):
+def test_the_replies_match_the_openapi_description(tmp_path):
     folder = Path(__file__).parent
-    command = [sys.executable, "-m", "schemathesis.cli", "--config-file", folder / "schemathesis.toml"]
-    command += ["run", f"{follower.url}/openapi.json", *OPTIONS]
-    environment = os.environ | {"PYTHONPATH": str(folder), "SCHEMATHESIS_HOOKS": "openapi_hooks"}
-    environment["CLUSTER_ID"] = follower.status()["cluster_id"]
-    assert subprocess.run(command, cwd=tmp_path, env=environment, timeout=5 * TIMEOUT).returncode == 0
+    # The fuzzer leaves locks with the names of the examples, so it must not use the shared cluster.
+    with Cluster(tmp_path, ["--priority", 0], [], []) as cluster:
+        follower = cluster.follower()
+        command = [sys.executable, "-m", "schemathesis.cli", "--config-file", folder / "schemathesis.toml"]
+        command += ["run", f"{follower.url}/openapi.json", *OPTIONS]
+        environment = os.environ | {"PYTHONPATH": str(folder), "SCHEMATHESIS_HOOKS": "openapi_hooks"}
+        environment["CLUSTER_ID"] = follower.status()["cluster_id"]
+        assert subprocess.run(command, cwd=tmp_path, env=environment, timeout=5 * TIMEOUT).returncode == 0
