@@ -285,7 +285,10 @@ impl NodeHandle {
                     .to_owned()
             });
         };
-        let reason = format!("this node knows no leader of partition {partition}");
+        let reason = match knows_none {
+            true => "this node knows no leader of any partition".to_owned(),
+            false => format!("this node knows no leader of partition {partition}"),
+        };
         let map = self.map();
         let others = map.nodes.keys().filter(|node| **node != self.id());
         let silent = Vec::from_iter(others.filter(|node| !self.0.directory.hears(**node)));

@@ -50,7 +50,8 @@ def calls(shared_cluster, node):
 
 def test_the_node_names_the_nodes_that_it_misses(shared_cluster, node):
     missing = ", ".join(str(peer.number) for peer in shared_cluster.nodes[1:])
-    poll(lambda: f"no heartbeats from node {missing}" in node.send_once("GET", "/readyz").text)
+    reason = f"no leader of any partition, and gets no heartbeats from node {missing}"
+    poll(lambda: reason in node.send_once("GET", "/readyz").text)
 
 
 def test_the_node_is_live_but_not_ready(node):

@@ -525,6 +525,7 @@ def test_a_watch_id_with_another_number_of_partitions_is_refused(follower, tmp_p
 
 def test_terraform_locks_a_state_and_learns_the_holder(follower, name):
     path = f"/v1/terraform/{name}"
+    assert '{"ID": ' in follower.send("LOCK", path).json()["detail"]
     first = {"ID": "id-1", "Operation": "OperationTypeApply", "Who": "ann@host", "Created": "2025-01-01T00:00:00Z"}
     second = first | {"ID": "id-2", "Who": "bob@host"}
     assert follower.send("LOCK", path, json={"ID": ".session/0/s"}).status_code == 400

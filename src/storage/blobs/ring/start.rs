@@ -123,7 +123,7 @@ impl Ring {
         if count > 0 {
             tracing::warn!(
                 count,
-                "overwriting damaged sectors in the free space of {file}; check the disk"
+                "overwriting damaged sectors after the last readable commit in {file}; check the disk"
             );
         }
         let unused = self.encode(UNUSED, 0, &[]);
