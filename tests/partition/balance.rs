@@ -123,9 +123,9 @@ fn replicas_with_priorities(priorities: [u8; 3]) -> Replicas {
     replicas
 }
 
-/// Node 1 leads for the time `term`, and restarts. Node 3 leads after it.
-fn end_term(replicas: &mut Replicas, term: Duration) {
-    (0..3).for_each(|at| replicas.node(at).now += term);
+/// Node 1 leads for the time `length`, and restarts. Node 3 leads after it.
+fn end_leadership(replicas: &mut Replicas, length: Duration) {
+    (0..3).for_each(|at| replicas.node(at).now += length);
     replicas.node(0).core.set_impaired_and_slow(&[NodeId(2)], &[]);
     replicas.node(0).hand_over();
     replicas.settle();
@@ -142,51 +142,52 @@ fn intervals_until_the_leader_changes(replicas: &mut Replicas) -> Option<u32> {
 }
 
 /// Node 3 leads, and would wait 16 intervals before it gives the leadership back to node 1.
-fn replicas_after_short_terms() -> Replicas {
+fn replicas_after_short_leaderships() -> Replicas {
     let mut replicas = replicas_with_priorities([1, 1, 1]);
     for _ in 0..5 {
-        end_term(&mut replicas, Duration::ZERO);
+        end_leadership(&mut replicas, Duration::ZERO);
         intervals_until_the_leader_changes(&mut replicas);
     }
-    end_term(&mut replicas, Duration::ZERO);
+    end_leadership(&mut replicas, Duration::ZERO);
     replicas
 }
 
 /// Symptom: the network dropped the large packets of a node. It got its leaderships back every few seconds, lost them
 /// with the first large entry, and 1.6 % of all calls failed.
 #[test]
-fn leadership_goes_back_later_after_each_short_term_of_the_preferred_replica() {
+fn leadership_goes_back_later_after_each_short_leadership_of_the_preferred_replica() {
     let mut replicas = replicas_with_priorities([1, 1, 1]);
     let steady = limits::STEADY_LEADERSHIP_MIN;
-    let short_terms = [1, 1, 2, 4, 8, 16, 32, 64, 64].map(|intervals| (steady - Duration::from_millis(1), intervals));
-    for (term, intervals) in short_terms.into_iter().chain([(steady, 1)]) {
-        end_term(&mut replicas, term);
+    let short_leaderships =
+        [1, 1, 2, 4, 8, 16, 32, 64, 64].map(|intervals| (steady - Duration::from_millis(1), intervals));
+    for (length, intervals) in short_leaderships.into_iter().chain([(steady, 1)]) {
+        end_leadership(&mut replicas, length);
         assert_eq!(intervals_until_the_leader_changes(&mut replicas), Some(intervals));
     }
 }
 
 /// Symptom: after a crash loop of the preferred node, a node with a slow disk led for 49 s.
 #[test]
-fn short_terms_do_not_keep_a_leader_with_a_slow_disk() {
-    let mut replicas = replicas_after_short_terms();
+fn short_leaderships_do_not_keep_a_leader_with_a_slow_disk() {
+    let mut replicas = replicas_after_short_leaderships();
     replicas.node(2).core.set_impaired_and_slow(&[], &[NodeId(3)]);
     assert_eq!(intervals_until_the_leader_changes(&mut replicas), Some(1));
 }
 
 #[test]
-fn short_terms_do_not_delay_another_preferred_replica() {
-    let mut replicas = replicas_after_short_terms();
+fn short_leaderships_do_not_delay_another_preferred_replica() {
+    let mut replicas = replicas_after_short_leaderships();
     (0..3).for_each(|at| replicas.node(at).place(&[2, 1, 3]));
     assert_eq!(intervals_until_the_leader_changes(&mut replicas), Some(1));
 }
 
 /// Symptom: a node with the priority 0 led for a minute, although both other nodes were healthy.
 #[test]
-fn short_terms_do_not_keep_a_leader_whose_priority_is_below_that_of_a_third_voter() {
+fn short_leaderships_do_not_keep_a_leader_whose_priority_is_below_that_of_a_third_voter() {
     for (priorities, intervals) in [([2, 1, 0], [1, 1, 1, 1]), ([2, 1, 1], [1, 1, 2, 4])] {
         let mut replicas = replicas_with_priorities(priorities);
         for intervals in intervals {
-            end_term(&mut replicas, Duration::ZERO);
+            end_leadership(&mut replicas, Duration::ZERO);
             assert_eq!(intervals_until_the_leader_changes(&mut replicas), Some(intervals));
         }
     }

@@ -13,22 +13,40 @@ use crate::types::{NodeId, Term};
 #[derive(Default)]
 pub struct Balance {
     ticks: u32,
-    /// After a failed attempt, the number of ticks until the next one.
-    backoff: u32,
-    trial: Trial,
+    /// The ticks before the next attempt. This doubles when a transfer starts, and is reset when the preferred replica
+    /// leads.
+    retry_ticks: u32,
+    preferred: PreferredLeader,
     /// The term in which an operator has chosen the leader; that leader stays.
     chosen_in: Option<Term>,
 }
 
 /// How well the preferred replica has led. A node can be a good follower, and still fail as the leader.
 #[derive(Default)]
-struct Trial {
+struct PreferredLeader {
     node: Option<NodeId>,
     /// While it leads: the monotonic time at which this replica has learned that.
     leads_since: Option<Duration>,
-    /// The number of ticks before it gets the leadership back. This doubles with each transfer to it, until it has led
-    /// for [`limits::STEADY_LEADERSHIP_MIN`].
-    pause: u32,
+    /// The ticks before it gets the leadership back. This doubles with each transfer to it, and is reset after it has
+    /// led for [`limits::STEADY_LEADERSHIP_MIN`].
+    return_ticks: u32,
+}
+
+impl Balance {
+    /// Updates the waiting times after a change of the leader.
+    fn note_leader(&mut self, leader: Option<NodeId>, preferred: Option<NodeId>, now: Duration) {
+        let was_steady = |since| now >= since + limits::STEADY_LEADERSHIP_MIN;
+        if self.preferred.leads_since.take().is_some_and(was_steady) || self.preferred.node != preferred {
+            (self.preferred.node, self.preferred.return_ticks) = (preferred, 0);
+        }
+        if leader.is_some() && leader == preferred {
+            self.preferred.leads_since = Some(now);
+            let has_transferred = std::mem::take(&mut self.retry_ticks) > 0;
+            if has_transferred {
+                self.preferred.return_ticks = doubled(self.preferred.return_ticks);
+            }
+        }
+    }
 }
 
 impl Core {
@@ -41,23 +59,8 @@ impl Core {
     /// chosen on purpose.
     pub(super) fn restart_balance(&mut self, now: Duration) {
         let preferred = self.following.placement().map(|placement| placement.voters[0]);
-        let Balance {
-            ticks, backoff, trial, ..
-        } = &mut self.balance;
-        *ticks = 0;
-        let was_steady = |since| now >= since + limits::STEADY_LEADERSHIP_MIN;
-        if trial.leads_since.take().is_some_and(was_steady) || trial.node != preferred {
-            *trial = Trial {
-                node: preferred,
-                ..Trial::default()
-            };
-        }
-        if preferred.is_some() && preferred == self.raft.leader() {
-            trial.leads_since = Some(now);
-            if std::mem::take(backoff) > 0 {
-                trial.pause = doubled(trial.pause);
-            }
-        }
+        self.balance.ticks = 0;
+        self.balance.note_leader(self.raft.leader(), preferred, now);
     }
 
     /// The voter that should lead in place of this replica according to the map, if it is live and not slow. If this
@@ -97,16 +100,16 @@ impl Core {
         self.is_close(follower) && !self.raft.is_impaired(follower.node)
     }
 
-    /// The number of ticks that `next` must wait because of its short terms. It does not wait if this replica is a bad
-    /// leader too: if its disk is slow, or if a third voter has a higher priority.
-    fn pause_for(&self, next: NodeId) -> u32 {
+    /// The ticks that this leader waits before a transfer to `next`, because of its short leaderships. Zero if this
+    /// leader has a slow disk, or if a third voter has a higher priority than this leader.
+    fn return_ticks(&self, next: NodeId) -> u32 {
         let (own, members) = (self.raft.id(), self.raft.membership().members());
         let priority = members.get(&own).map(|member| member.priority);
         let is_outranked = members
             .iter()
             .any(|(node, member)| *node != next && member.is_voter && Some(member.priority) > priority);
-        match self.balance.trial.node == Some(next) && !self.raft.is_slow(own) && !is_outranked {
-            true => self.balance.trial.pause,
+        match self.balance.preferred.node == Some(next) && !self.raft.is_slow(own) && !is_outranked {
+            true => self.balance.preferred.return_ticks,
             false => 0,
         }
     }
@@ -115,9 +118,9 @@ impl Core {
     /// impaired. Until then, this leader stays awake.
     pub(super) fn balance(&mut self) {
         let Some(next) = self.next_leader() else { return };
-        let interval = limits::BALANCE_TICKS.max(self.balance.backoff);
+        let interval = limits::BALANCE_TICKS.max(self.balance.retry_ticks);
         self.balance.ticks += 1;
-        if self.balance.ticks < interval.max(self.pause_for(next.node)) {
+        if self.balance.ticks < interval.max(self.return_ticks(next.node)) {
             return;
         }
         self.balance.ticks = 0;
@@ -125,7 +128,7 @@ impl Core {
         let all_may_be_slow = self.raft.writes_raise_timeout() && !self.raft.is_slow(self.raft.id());
         let may_begin = self.can_take_over(&next) && !self.raft.change_is_under_way() && !all_may_be_slow;
         if may_begin && self.raft.transfer_leader_to(next.node) {
-            self.balance.backoff = doubled(self.balance.backoff);
+            self.balance.retry_ticks = doubled(self.balance.retry_ticks);
         }
     }
 }
