@@ -223,7 +223,7 @@ pub const BALANCE_TICKS: u32 = 50;
 /// The maximum number of ticks between two automatic attempts to transfer the leadership. The interval doubles after
 /// each failed attempt.
 pub const BALANCE_TICKS_MAX: u32 = 3200;
-/// The interval also doubles if the preferred replica gets the leadership back, and loses it within this time.
+/// The interval also doubles with each transfer to the preferred replica, until that has led for this time.
 pub const STEADY_LEADERSHIP_MIN: Duration = Duration::from_secs(30);
 /// A node gives up its leaderships if its writes to the log take this many times as long as those of most nodes.
 pub const SLOW_DISK_FACTOR: u32 = 4;
@@ -249,8 +249,10 @@ pub const NODE_REQUEST_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub const REQUEST_COST_BYTES: usize = 512;
 /// The approximate overhead of a held lock on a 64-bit machine, in bytes.
 pub const HELD_LOCK_COST_BYTES: usize = 300;
-/// A node should have this many times its `--state-bytes-max` of memory. It warns of a lower limit.
+/// A node needs this many times its `--state-bytes-max` of memory for its locks. It warns of a lower limit.
 pub const MEMORY_PER_STATE_BYTE: u64 = 4;
+/// It should have this much more for clients that hang: for their unread replies, and their unfinished requests.
+pub const CLIENT_MEMORY_BYTES: u64 = 2 * BACKLOG_BYTES_MAX as u64;
 /// The maximum size of the holds in one request that keeps them alive, in bytes. Each counts with the length of its
 /// name and [`KEPT_ALIVE_COST_BYTES`].
 pub const KEPT_ALIVE_BYTES_MAX: usize = 12 * 1024;

@@ -45,8 +45,8 @@ impl CallReader {
         }
     }
 
-    pub const fn has_read_cancellation(&self) -> bool {
-        self.frames.has_reset
+    pub const fn has_seen_cancellation(&self) -> bool {
+        self.frames.has_seen_cancellation
     }
 
     /// Repairs the bytes that were just read, which `buffer` has after `start`. Takes them back if they must wait.

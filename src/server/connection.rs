@@ -124,7 +124,7 @@ impl Connection {
             self.calls.end_turn();
         } else if self.is_http1 == Some(false) {
             self.calls.inspect(buffer, before);
-            if self.calls.has_read_cancellation() {
+            if self.calls.has_seen_cancellation() {
                 self.state.note_cancellation();
             }
         }

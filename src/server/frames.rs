@@ -4,7 +4,7 @@
 pub const PREFACE_BYTES: usize = 24;
 const HEAD_BYTES: usize = 9;
 pub const HEADERS: u8 = 1;
-pub const RESET: u8 = 3;
+pub const RST_STREAM: u8 = 3;
 pub const CONTINUATION: u8 = 9;
 
 /// The position in the bytes of one connection.
@@ -14,7 +14,7 @@ pub struct Frames {
     /// The number of bytes before the next head.
     left: usize,
     /// Whether the client has ever cancelled a call.
-    pub has_reset: bool,
+    pub has_seen_cancellation: bool,
 }
 
 impl Frames {
@@ -22,7 +22,7 @@ impl Frames {
         Self {
             head: ([0; HEAD_BYTES], 0),
             left: PREFACE_BYTES,
-            has_reset: false,
+            has_seen_cancellation: false,
         }
     }
 
@@ -45,7 +45,7 @@ impl Frames {
                 if *filled == 0 {
                     self.left = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
                     calls += usize::from(head[3] == HEADERS);
-                    self.has_reset |= head[3] == RESET;
+                    self.has_seen_cancellation |= head[3] == RST_STREAM;
                 }
             }
             bytes = rest;

@@ -91,11 +91,11 @@ pub async fn serve<S>(
             // hyper calls this closure in the task of the connection, and polls the future in a new task.
             // The call counts as queued until it starts there.
             let queued = state.queued_calls().map(QueueOfConnection::add_call);
-            let may_be_cancelled = state.has_cancelled_calls();
+            let has_seen_cancellation = state.has_seen_cancellation();
             async move {
-                if may_be_cancelled {
+                if has_seen_cancellation {
                     // While this node hung, the client may have cancelled the call, and repeated it elsewhere. It must
-                    // not take a lock now. hyper drops a cancelled call only after it was pending once.
+                    // not take a lock now. hyper checks for a cancellation only when a call returns `Pending`.
                     after_ready_tasks().await;
                 }
                 drop(queued);

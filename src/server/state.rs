@@ -27,7 +27,7 @@ struct Shared {
     /// `None` for a peer: its connection carries the requests of many clients.
     limits: Option<ConnectionLimits>,
     is_introduced: AtomicBool,
-    has_cancelled_calls: AtomicBool,
+    has_seen_cancellation: AtomicBool,
     closing_version: OnceLock<Version>,
     /// The last authentication of each identity. A proxy may use one connection for several.
     clients: Mutex<BTreeMap<Identity, Arc<Authenticated>>>,
@@ -96,12 +96,13 @@ impl ConnectionState {
     }
 
     pub(super) fn note_cancellation(&self) {
-        self.0.has_cancelled_calls.store(true, Relaxed);
+        self.0.has_seen_cancellation.store(true, Relaxed);
     }
 
-    /// Whether the other side has ever cancelled a call of HTTP/2.
-    pub(super) fn has_cancelled_calls(&self) -> bool {
-        self.0.has_cancelled_calls.load(Relaxed)
+    /// Whether the other side has ever cancelled a call of HTTP/2. This is never reset: a call that skipped the check
+    /// could overtake an earlier one.
+    pub(super) fn has_seen_cancellation(&self) -> bool {
+        self.0.has_seen_cancellation.load(Relaxed)
     }
 
     /// Makes the current call the last one. Only for HTTP/1, which has one call at a time.

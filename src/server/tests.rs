@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
 use super::frames::tests::{DATA, frame};
-use super::frames::{HEADERS, RESET};
+use super::frames::{HEADERS, RST_STREAM};
 use super::*;
 use crate::env::{Spawn as _, TokioSpawn};
 use crate::security::Security;
@@ -196,7 +196,8 @@ async fn a_burst_of_calls_waits_in_the_sockets() {
 }
 
 /// Symptom: 21 calls timed out during a pause of the node. It then closed their connection, with its renewals.
-/// Fewer calls took their locks, although their client had given up.
+/// With 20 or fewer, the connection stayed open, but the cancelled calls took their locks.
+/// The other calls must also keep their order.
 #[tokio::test]
 async fn calls_that_are_cancelled_before_they_are_read_do_not_start_or_close_their_connection() {
     const SETTINGS: u8 = 4;
@@ -208,7 +209,7 @@ async fn calls_that_are_cancelled_before_they_are_read_do_not_start_or_close_the
     let mut bytes = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
     for stream in streams.by_ref().take(limits::CONNECTION_CANCELLED_CALLS_MAX) {
         bytes.extend(burst_of(1, stream));
-        bytes.extend(frame(RESET, 0, stream, &CANCEL.to_be_bytes()));
+        bytes.extend(frame(RST_STREAM, 0, stream, &CANCEL.to_be_bytes()));
     }
     let others = Vec::from_iter(streams.take(4));
     bytes.extend(burst_of(others.len(), others[0]));

@@ -112,7 +112,7 @@ async fn execute(entrance: &Entrance, request: Request) -> Result<Outcome, Probl
 
 fn owner_of(body: &[u8]) -> Result<Owner, Problem> {
     if body.is_empty() {
-        let detail = r#"the call has no body; send a text that only you use, as in {"ID": "4f9c2a61"}"#;
+        let detail = r#"the call has no body; send a unique owner, as in {"ID": "4f9c2a61"}"#;
         return Err(Problem::new(Kind::InvalidInput, detail));
     }
     owner_without_session(parse::<Run>(body)?.id.as_bytes()).map_err(|why| Problem::new(Kind::InvalidInput, why))

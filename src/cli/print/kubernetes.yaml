@@ -125,7 +125,7 @@ spec:
             - {name: KAPU_TLS_DIR, value: /etc/kapu/tls}
             - {name: KAPU_ACCESS, value: /etc/kapu/access/access.toml}
             - {name: KAPU_OPEN_PROBES, value: "true"}
-            # The memory limit must be four times this value, plus 512 MiB for clients that hang.
+            # The memory limit should be four times this value, plus 512 MiB for clients that hang.
             - {name: KAPU_STATE_BYTES_MAX, value: "268435456"}
           ports:
             - {name: clients, containerPort: 2070}

@@ -4,10 +4,7 @@
 
 use std::path::Path;
 
-use crate::limits::{BACKLOG_BYTES_MAX, MEMORY_PER_STATE_BYTE};
-
-/// The memory for clients that hang: their unread replies, and their unfinished requests.
-const FOR_CLIENTS: u64 = 2 * BACKLOG_BYTES_MAX as u64;
+use crate::limits::{CLIENT_MEMORY_BYTES, MEMORY_PER_STATE_BYTE};
 
 pub fn warn_if_low(state_bytes_max: usize) {
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -22,8 +19,9 @@ pub fn warn_if_low(state_bytes_max: usize) {
 /// Only too little memory for the locks is worth a warning, because a restart frees the memory of clients.
 fn warning(limit: u64, state_bytes_max: u64) -> Option<String> {
     let for_locks = state_bytes_max.saturating_mul(MEMORY_PER_STATE_BYTE);
-    let needed = for_locks.saturating_add(FOR_CLIENTS);
-    let fitting = (limit - FOR_CLIENTS.min(limit / 2)) / MEMORY_PER_STATE_BYTE;
+    let needed = for_locks.saturating_add(CLIENT_MEMORY_BYTES);
+    // In a small container, the full share of the clients would leave nothing for the locks.
+    let fitting = (limit - CLIENT_MEMORY_BYTES.min(limit / 2)) / MEMORY_PER_STATE_BYTE;
     (limit < for_locks).then(|| {
         format!(
             "this process may use only {limit} bytes of memory, which is less than {MEMORY_PER_STATE_BYTE} times \
