@@ -206,16 +206,21 @@ pub const SNAPSHOT_WRITES_MAX: usize = 64;
 pub const SNAPSHOTS_RECEIVED_MAX: usize = 4;
 /// The number of ticks after which missing rows are requested again.
 pub const SNAPSHOT_ASK_AGAIN_TICKS: u32 = 10;
+/// That interval doubles with each repetition, up to this number. Two of them fit into [`SNAPSHOT_IDLE_TICKS_MAX`], so
+/// one lost request does not end a transfer.
+pub const SNAPSHOT_ASK_AGAIN_TICKS_MAX: u32 = 80;
 /// The number of ticks without rows after which a transfer is replaced by another offer.
 pub const SNAPSHOT_REPLACE_TICKS: u32 = 30;
 /// The number of ticks without rows after which a transfer ends, so that another partition can have its place.
 pub const SNAPSHOT_ABANDON_TICKS: u32 = 500;
 /// The number of ticks without requests after which an open snapshot is closed.
-pub const SNAPSHOT_IDLE_TICKS_MAX: u32 = 100;
+pub const SNAPSHOT_IDLE_TICKS_MAX: u32 = 200;
 /// The factor by which the limits of the log are greater while a follower receives a snapshot.
 pub const LOG_KEPT_FOR_SNAPSHOT_MAX: u64 = 4;
 /// The maximum number of waiting requests for snapshot rows. Above it they are dropped; followers send them again.
 pub const SNAPSHOT_REQUESTS_MAX: usize = 64;
+/// The number of ticks for which moves to an impaired node continue. On a slow link, their own data delays heartbeats.
+pub const IMPAIRED_MOVE_TICKS_MAX: u32 = 1500;
 /// The number of ticks between two comparisons of a partition's members with the cluster map.
 pub const FOLLOW_MAP_TICKS: u32 = 5;
 /// The number of ticks between two checks whether another replica should be the leader.

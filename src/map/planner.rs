@@ -28,7 +28,9 @@ const TOLERANCE_DIVISOR: u64 = 16;
 pub enum Health {
     /// They arrive.
     Live,
-    /// They are missing, or say that the node is impaired. The node keeps its replicas, and gets no more.
+    /// They say that the node is impaired, but not for long yet. No move to it begins, but running ones continue.
+    Impaired,
+    /// They are missing, or have said for long that the node is impaired. The node keeps its replicas, and gets no more.
     Silent,
     /// It has been silent for so long that its replicas are replaced.
     Lost,
@@ -197,7 +199,7 @@ impl<'a> Planner<'a> {
 
     fn replace_voter(&self, partition: PartitionId, placement: &Placement) -> Option<Vec<NodeId>> {
         let voters = &placement.voters;
-        let is_stalled = |node| placement.incoming.contains(&node) && self.nodes[&node].health != Health::Live;
+        let is_stalled = |node| placement.incoming.contains(&node) && self.nodes[&node].health >= Health::Silent;
         // The system partition keeps a node until its removal is complete, so that the removal can be cancelled.
         let is_leaving = |node| partition != self.map.system() && self.map.leaving.contains_key(&node);
         // A live voter cannot move if the others need it for a majority. The move would only block other moves.

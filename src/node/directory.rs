@@ -215,9 +215,11 @@ impl Directory {
     }
 
     pub fn health(&self, node: NodeId) -> Health {
-        match self.lock().members.get(&node).map(|member| member.silent_ticks) {
+        let silent_ticks = self.lock().members.get(&node).map(|member| member.silent_ticks);
+        match silent_ticks {
             Some(ticks) if u64::from(ticks) < self.silence_ticks() => Health::Live,
             Some(ticks) if self.tick * ticks >= self.replace_after => Health::Lost,
+            Some(ticks) if ticks < limits::IMPAIRED_MOVE_TICKS_MAX && self.hears(node) => Health::Impaired,
             _ => Health::Silent,
         }
     }
@@ -322,14 +324,18 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_disk_hangs_counts_as_silent() {
+    fn a_node_whose_disk_hangs_is_impaired_and_then_counts_as_silent() {
         let (directory, node) = (Directory::new(&NodeConfig::newcomer(NodeId(3), "a:1")), NodeId(1));
         directory.set_map(&ClusterMap {
             nodes: [(node, Default::default())].into(),
             ..ClusterMap::default()
         });
-        for (disk_hangs, health) in [(true, Health::Silent), (false, Health::Live)] {
-            for _ in 0..3 * ELECTION_TICKS {
+        for (disk_hangs, ticks, health) in [
+            (true, 3 * ELECTION_TICKS, Health::Impaired),
+            (true, limits::IMPAIRED_MOVE_TICKS_MAX, Health::Silent),
+            (false, 3 * ELECTION_TICKS, Health::Live),
+        ] {
+            for _ in 0..ticks {
                 directory.tick();
                 directory.record(node, &[], false);
                 directory.record(node, &[], disk_hangs);
@@ -339,6 +345,7 @@ mod tests {
         }
         (0..2 * ELECTION_TICKS).for_each(|_| directory.tick());
         assert!(!directory.hears(node));
+        assert_eq!(directory.health(node), Health::Silent);
     }
 
     #[test]

@@ -86,6 +86,9 @@ struct Incoming {
     stage: Stage,
     /// Ticks since the last rows arrived.
     silent_ticks: u32,
+    /// The interval between two requests for the same rows. It doubles with each repetition, and stays that long: the
+    /// rows may only be late, and their copies would then delay the next rows even more.
+    ask_again_ticks: u32,
     requests_this_tick: u32,
 }
 
@@ -189,6 +192,7 @@ impl Snapshots {
             after: Bytes::new(),
             stage: Stage::Preparing,
             silent_ticks: 0,
+            ask_again_ticks: limits::SNAPSHOT_ASK_AGAIN_TICKS,
             requests_this_tick: 0,
         });
         self.steps.push(Step::Receive(at));
@@ -335,9 +339,13 @@ impl Snapshots {
             self.incoming = None;
             return self.steps.push(Step::Abandon);
         }
-        let again = incoming.silent_ticks.is_multiple_of(limits::SNAPSHOT_ASK_AGAIN_TICKS);
-        if matches!(incoming.stage, Stage::Requesting { requested } if !requested || again) {
-            self.request_rows();
+        match incoming.stage {
+            Stage::Requesting { requested: false } => self.request_rows(),
+            Stage::Requesting { .. } if incoming.silent_ticks.is_multiple_of(incoming.ask_again_ticks) => {
+                incoming.ask_again_ticks = limits::SNAPSHOT_ASK_AGAIN_TICKS_MAX.min(2 * incoming.ask_again_ticks);
+                self.request_rows();
+            }
+            _ => {}
         }
     }
 }

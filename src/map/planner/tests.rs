@@ -164,6 +164,23 @@ fn moves_to_a_node_that_dies_are_taken_back() {
     assert_eq!(cluster.replicas(), [12, 12, 12, 0]);
 }
 
+/// Symptom: behind a slow link, the data of the moves delayed the heartbeats to a new node. So it said that it was
+/// impaired, its moves were taken back, and the same data was sent again and again.
+#[test]
+fn moves_to_an_impaired_node_continue_but_none_begins() {
+    for (has_begun, replicas) in [(true, 9), (false, 0)] {
+        let mut cluster = Cluster::new("aaa", 12);
+        cluster.add("a");
+        if has_begun {
+            cluster.run(false);
+        }
+        cluster.health.insert(4, Health::Impaired);
+        cluster.run(false);
+        cluster.settle();
+        assert_eq!(cluster.replicas()[3], replicas);
+    }
+}
+
 #[test]
 fn a_drained_node_has_no_vote_and_the_last_three_cannot_be_drained_or_removed() {
     let mut cluster = Cluster::new("aaaa", 12);

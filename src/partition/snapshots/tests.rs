@@ -135,6 +135,33 @@ fn lost_rows_are_requested_again() {
     assert_eq!(requested(&mut snapshots), [(LEADER, Bytes::new())]);
 }
 
+/// Symptom: behind a link of 10 Mbit/s, a new node received 149 MB in place of 18 MB, and never completed its join.
+/// Repeated rows filled the link, and its heartbeats waited behind them.
+#[test]
+fn on_a_slow_link_the_repeated_requests_end() {
+    const TICKS_PER_MESSAGE: u32 = 25;
+    let mut snapshots = receiving();
+    let (mut link, mut stored) = (std::collections::VecDeque::from([Bytes::new()]), Bytes::new());
+    for number in 0..40_u8 {
+        (0..TICKS_PER_MESSAGE).for_each(|_| snapshots.tick());
+        if link.pop_front().unwrap() == stored {
+            stored = vec![number].into();
+            snapshots.staged(at(10), stored.clone(), None);
+        }
+        link.extend(requested(&mut snapshots).into_iter().map(|(_, after)| after));
+    }
+    assert_eq!(link, [Bytes::from_static(&[39])]);
+}
+
+#[test]
+fn repeated_requests_keep_the_snapshot_of_the_leader_open() {
+    let mut snapshots = receiving();
+    for _ in 0..4 {
+        (0..limits::SNAPSHOT_IDLE_TICKS_MAX / 2).for_each(|_| snapshots.tick());
+        assert!(!requested(&mut snapshots).is_empty());
+    }
+}
+
 #[test]
 fn requests_between_two_ticks_are_limited() {
     let mut snapshots = receiving();
