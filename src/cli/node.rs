@@ -244,10 +244,13 @@ async fn drain(client: &Client, node: NodeId, view: &ClusterView, timeout: Durat
         brief.await_drain(node).await
     })
     .await?;
-    note(format_args!(
-        "node {node} is drained; `kapu node keep {node}` uses it again, and `kapu node remove {node}` removes it"
-    ));
     let view = look(client, PROGRESS_EVERY).await.completed(client).await;
+    note(match view.members().any(|info| info.node == node && !info.is_leaving) {
+        true => format!(
+            "node {node} is drained; `kapu node keep {node}` uses it again, and `kapu node remove {node}` removes it"
+        ),
+        false => format!("node {node} is drained, but another command may be removing it; see `kapu node list`"),
+    });
     advice::zones(&view).iter().for_each(note);
     Ok(Exit::Yes)
 }
