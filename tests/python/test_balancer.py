@@ -12,7 +12,7 @@ import pytest
 import requests
 
 from nodes import LONG_MS, ROOT, TIMEOUT, free_address, kapu, poll
-from secure import SecureCluster
+from secure import SecureCluster, User
 
 OPERATIONS = (ROOT / "OPERATIONS.md").read_text()
 
@@ -110,12 +110,16 @@ def test_a_port_for_peers_and_another_grpc_server_get_no_calls(cluster, tmp_path
     first.logs("an HTTP client has called the port for peers")
 
 
+@pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
 def test_with_tls_a_caller_needs_its_own_token_and_a_revoked_node_gets_no_calls(tmp_path):
     with SecureCluster(tmp_path, ["--open-probes"]) as cluster:
-        user, address, node = cluster.with_token("user", 'use = [""]'), free_address(), cluster.nodes[0]
-        # For the test, the balancer has the certificate of the node.
-        pair = [(node.tls_dir / name).read_text() for name in ("tls.crt", "tls.key")]
-        (cluster.certs / "FILE").write_text("".join(pair))
+        address, trusted = free_address(), tmp_path / "trusted"
+        trusted.mkdir()
+        request = "openssl req -x509 -newkey ed25519 -nodes -keyout key -out trusted/ca.crt -subj /CN=balancer"
+        request += " -addext subjectAltName=DNS:balancer.test,IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
+        subprocess.run(request.split(), cwd=tmp_path, check=True, capture_output=True)
+        (cluster.certs / "FILE").write_text((trusted / "ca.crt").read_text() + (tmp_path / "key").read_text())
+        user = User(trusted, cluster.with_token("user", 'use = [""]').token)
         url, text = f"https://{address}", with_tls(configuration(cluster, address))
 
         def lock(**options):
@@ -125,6 +129,9 @@ def test_with_tls_a_caller_needs_its_own_token_and_a_revoked_node_gets_no_calls(
         with haproxy(cluster.certs, text):
             poll(lambda: probe(url, **user.options) == 200)
             assert (lock(), lock(headers={})) == (200, 401)
+            get = ["--endpoints", address, "--tls-dir", trusted, "get", "name"]
+            assert "give its name as --tls-node-name" in kapu(*get, code=77, KAPU_TOKEN=user.token)
+            kapu(*get, "--tls-node-name", "balancer.test", KAPU_TOKEN=user.token)
         kapu("certs", "revoke", cluster.certs, "node-1")
         with haproxy(cluster.certs, text):
             assert poll(lambda: probe(url, **user.options)) == 503

@@ -105,6 +105,9 @@ pub fn explain(error: &Error) -> String {
         Error::InvalidCertificate(CertificateError::NotValidForName) => {
             "the certificate has only a wildcard for the node name".to_owned()
         }
+        Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }) => {
+            format!("{error}; if this is a load balancer, give its name as --tls-node-name")
+        }
         // The texts of rustls contain the current time, so each repetition would be logged as a new error.
         Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. }) => format!(
             "the certificate is not valid before {}; check the clock of this machine, and of the one that has created it",
