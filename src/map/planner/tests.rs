@@ -181,6 +181,25 @@ fn moves_to_an_impaired_node_continue_but_none_begins() {
     }
 }
 
+/// Symptom: a drain failed after 10 s, because its moves waited for an impaired node while others were free.
+#[test]
+fn moves_to_an_impaired_node_end_if_another_node_of_their_partition_needs_them() {
+    for is_drained in [true, false] {
+        let mut cluster = Cluster::new("aaa", 12);
+        cluster.add("aa");
+        cluster.run(false);
+        cluster.health.insert(4, Health::Impaired);
+        if is_drained {
+            cluster.map.apply(&MapCommand::Drain { id: NodeId(1) });
+        } else {
+            cluster.health.insert(1, Health::Silent);
+        }
+        cluster.run(false);
+        let mut placements = cluster.map.placements[..12].iter();
+        assert!(!placements.any(|placement| placement.voters.contains(&NodeId(4)) && placement.contains(NodeId(1))));
+    }
+}
+
 #[test]
 fn a_drained_node_has_no_vote_and_the_last_three_cannot_be_drained_or_removed() {
     let mut cluster = Cluster::new("aaaa", 12);
