@@ -101,13 +101,14 @@ impl Core {
     }
 
     /// The ticks that this leader waits before a transfer to `next`, because of its short leaderships. Zero if this
-    /// leader has a slow disk, or if a third voter has a higher priority than this leader.
+    /// leader has a slow disk, or if a healthy third voter has a higher priority than this leader.
     fn return_ticks(&self, next: NodeId) -> u32 {
         let (own, members) = (self.raft.id(), self.raft.membership().members());
         let priority = members.get(&own).map(|member| member.priority);
         let is_outranked = members
             .iter()
-            .any(|(node, member)| *node != next && member.is_voter && Some(member.priority) > priority);
+            .filter(|(node, member)| **node != next && member.is_voter && Some(member.priority) > priority)
+            .any(|(node, _)| self.raft.live_follower(*node).is_some() && !self.raft.is_slow(*node));
         match self.balance.preferred.node == Some(next) && !self.raft.is_slow(own) && !is_outranked {
             true => self.balance.preferred.return_ticks,
             false => 0,
