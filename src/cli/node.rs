@@ -425,9 +425,9 @@ impl NodeList {
             if let Some(row) = rows.get_mut(&info.node) {
                 (row.leaving, row.draining) = (info.is_leaving, info.is_draining);
                 // No leader reports these replicas, and an operator must not think that the node is empty.
-                row.voter = row
-                    .voter
-                    .max((row.voter + info.leaderless as usize).min(info.replicas as usize));
+                // The node that has counted them may miss leaders that have replied to this program.
+                let leaderless = (info.leaderless as usize).min(view.partitions().len() - view.led());
+                row.voter = row.voter.max((row.voter + leaderless).min(info.replicas as usize));
                 (row.zone, row.moves, row.requests_per_s) = (info.zone.clone(), info.moves, info.load);
             }
         }

@@ -56,6 +56,16 @@ fn a_node_that_lacks_few_entries_shows_their_number() {
     assert_eq!(row.state(), "up to date, except for 825 entries");
 }
 
+/// Symptom: a new node behind a slow link missed the heartbeats of the leaders, and looked like a voter everywhere.
+#[test]
+fn a_node_that_misses_leaders_adds_no_votes_to_their_partitions() {
+    let mut view = view();
+    let learner = &mut view.nodes[0].state.as_mut().unwrap().nodes[2];
+    (learner.replicas, learner.leaderless) = (2, 2);
+    let row = &NodeList::of(&view).nodes[2];
+    assert_eq!((row.node, row.voter), (3, 0));
+}
+
 /// Symptom: during an outage, a dead node without replicas looked as if it was removed.
 #[test]
 fn all_members_are_listed_while_the_system_partition_has_no_leader() {
