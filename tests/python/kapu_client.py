@@ -259,7 +259,7 @@ class Client:
                 self._preferred = next(address for address, one in statuses.items() if one is status)
                 return status
         if len(errors) == len(self._configured):
-            raise TimeoutError(f"no node replies: {errors}")
+            raise TimeoutError(f"each address has failed: {errors}")
         raise TimeoutError(
             f"no majority of {self._configured} names the same cluster; check these addresses, or give the current id "
             f"of the cluster. The errors: {errors}"

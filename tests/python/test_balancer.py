@@ -130,7 +130,7 @@ def test_with_tls_a_caller_needs_its_own_token_and_a_revoked_node_gets_no_calls(
             poll(lambda: probe(url, **user.options) == 200)
             assert (lock(), lock(headers={})) == (200, 401)
             get = ["--endpoints", address, "--tls-dir", trusted, "get", "name"]
-            assert "give its name as --tls-node-name" in kapu(*get, code=77, KAPU_TOKEN=user.token)
+            assert "give its DNS name as --tls-node-name" in kapu(*get, code=77, KAPU_TOKEN=user.token)
             kapu(*get, "--tls-node-name", "balancer.test", KAPU_TOKEN=user.token)
         kapu("certs", "revoke", cluster.certs, "node-1")
         with haproxy(cluster.certs, text):

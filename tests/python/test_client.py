@@ -213,7 +213,7 @@ def test_a_missing_permission_is_no_timeout(secure):
 
 
 def test_an_error_names_its_cause():
-    with pytest.raises(TimeoutError, match="^no node replies: .*(refused|Deadline)"):
+    with pytest.raises(TimeoutError, match="^each address has failed: .*(refused|Deadline)"):
         Client([free_address()], timeout=0.5)
 
 

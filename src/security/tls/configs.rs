@@ -103,10 +103,10 @@ pub fn explain(error: &Error) -> String {
         }
         Error::InvalidCertificate(CertificateError::Revoked) => "the certificate is revoked".to_owned(),
         Error::InvalidCertificate(CertificateError::NotValidForName) => {
-            "the certificate has only a wildcard for the node name".to_owned()
+            "the certificate lacks the node name as a DNS name; a wildcard or an IP address is not enough".to_owned()
         }
         Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }) => {
-            format!("{error}; if this is a load balancer, give its name as --tls-node-name")
+            format!("{error}; for a load balancer in front of the nodes, give its DNS name as --tls-node-name")
         }
         // The texts of rustls contain the current time, so each repetition would be logged as a new error.
         Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. }) => format!(
