@@ -7,11 +7,17 @@ use kapu::types::NodeId;
 
 use crate::harness::{self, Replicas, replicas};
 
-#[test]
-fn leadership_goes_back_by_itself_to_the_replica_that_is_preferred() {
+/// Node 1 is preferred, and the replica with the index `leader` leads.
+fn replicas_led_by(leader: usize) -> Replicas {
     let mut replicas = replicas();
     (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
-    replicas.elect(1);
+    replicas.elect(leader);
+    replicas
+}
+
+#[test]
+fn leadership_goes_back_by_itself_to_the_replica_that_is_preferred() {
+    let mut replicas = replicas_led_by(1);
     replicas.pass(4 * limits::BALANCE_TICKS);
     assert_eq!(replicas.leader(), 0);
 }
@@ -19,9 +25,7 @@ fn leadership_goes_back_by_itself_to_the_replica_that_is_preferred() {
 /// Symptom: a node whose reads hung gave its leadership away, and got it back a second later.
 #[test]
 fn leadership_goes_back_only_when_the_preferred_node_is_no_longer_impaired() {
-    let mut replicas = replicas();
-    (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
-    replicas.elect(1);
+    let mut replicas = replicas_led_by(1);
     let mut leader_while_impaired = |node| {
         replicas.node(1).core.set_impaired_and_slow(&[node], &[]);
         replicas.pass(2 * limits::BALANCE_TICKS);
@@ -35,9 +39,7 @@ fn leadership_goes_back_only_when_the_preferred_node_is_no_longer_impaired() {
 /// it.
 #[test]
 fn leader_that_was_just_elected_leads_for_a_while() {
-    let mut replicas = replicas();
-    (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
-    replicas.elect(0);
+    let mut replicas = replicas_led_by(0);
     for _ in 1..limits::BALANCE_TICKS {
         (0..3).for_each(|node| replicas.node(node).tick());
         replicas.settle();
@@ -56,9 +58,7 @@ fn leader_that_was_just_elected_leads_for_a_while() {
 /// A requested handover was reverted a second later, because the new leader was not the preferred one.
 #[test]
 fn requested_leader_stays_until_another_is_elected() {
-    let mut replicas = replicas();
-    (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
-    replicas.elect(0);
+    let mut replicas = replicas_led_by(0);
     replicas.node(0).transfer_leader(harness::node(2));
     replicas.settle();
     assert_eq!(replicas.leader(), 1);
@@ -84,9 +84,7 @@ fn requested_leader_that_already_leads_stays_too() {
 /// One slow write does not keep the leader of an idle partition where it is.
 #[test]
 fn preferred_replica_leads_again_after_one_slow_write() {
-    let mut replicas = replicas();
-    (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
-    replicas.elect(1);
+    let mut replicas = replicas_led_by(1);
     replicas.node(1).propose("a");
     replicas.node(1).flush();
     for _ in 0..8 {
@@ -100,9 +98,7 @@ fn preferred_replica_leads_again_after_one_slow_write() {
 
 #[test]
 fn preferred_replica_hands_over_equally_soon_each_time_that_its_disk_is_slow() {
-    let mut replicas = replicas();
-    (0..3).for_each(|at| replicas.node(at).place(&[1, 2, 3]));
-    replicas.elect(0);
+    let mut replicas = replicas_led_by(0);
     let mut leads_while_slow = |slow: &[NodeId], intervals: u32| {
         (0..3).for_each(|at| replicas.node(at).core.set_impaired_and_slow(&[], slow));
         replicas.pass(intervals * limits::BALANCE_TICKS);
