@@ -411,6 +411,7 @@ impl NodeList {
             }
         }
         let lacks_system = view.lacks_system_leader();
+        let without_leader = view.partitions().len() - view.led();
         for info in view.members() {
             // A node without replicas is a member only of the system partition.
             if lacks_system {
@@ -426,7 +427,7 @@ impl NodeList {
                 (row.leaving, row.draining) = (info.is_leaving, info.is_draining);
                 // No leader reports these replicas, and an operator must not think that the node is empty.
                 // The node that has counted them may miss leaders that have replied to this program.
-                let leaderless = (info.leaderless as usize).min(view.partitions().len() - view.led());
+                let leaderless = (info.leaderless as usize).min(without_leader);
                 row.voter = row.voter.max((row.voter + leaderless).min(info.replicas as usize));
                 (row.zone, row.moves, row.requests_per_s) = (info.zone.clone(), info.moves, info.load);
             }
