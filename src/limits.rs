@@ -219,9 +219,9 @@ pub const SNAPSHOT_IDLE_TICKS_MAX: u32 = 200;
 pub const LOG_KEPT_FOR_SNAPSHOT_MAX: u64 = 4;
 /// The maximum number of waiting requests for snapshot rows. Above it they are dropped; followers send them again.
 pub const SNAPSHOT_REQUESTS_MAX: usize = 64;
-/// The number of ticks for which moves to an impaired node continue, if they only balance the load. On a slow link,
-/// their own data delays the heartbeats.
-pub const IMPAIRED_MOVE_TICKS_MAX: u32 = 1500;
+/// The number of ticks for which moves to an impaired node continue: on a slow link, their own data can delay the
+/// heartbeats. By default it is 5 s, so a drain finds another target before its command gives up.
+pub const IMPAIRED_MOVE_TICKS_MAX: u32 = 250;
 /// The number of ticks between two comparisons of a partition's members with the cluster map.
 pub const FOLLOW_MAP_TICKS: u32 = 5;
 /// The number of ticks between two checks whether another replica should be the leader.

@@ -28,7 +28,7 @@ const TOLERANCE_DIVISOR: u64 = 16;
 pub enum Health {
     /// They arrive.
     Live,
-    /// They say that the node is impaired, but not for long yet. No move to it begins, but running ones may continue.
+    /// They say that the node is impaired, but not for long yet. No move to it begins, but running ones continue.
     Impaired,
     /// They are missing, or the node has been impaired for long. The node keeps its replicas, and gets no more.
     Silent,
@@ -197,23 +197,9 @@ impl<'a> Planner<'a> {
         Some(placement.voters.iter().copied().chain([new]).collect())
     }
 
-    /// Whether `node` holds up a move to it. A move may wait for an impaired node if it only balances the load.
-    fn is_stalled(&self, placement: &Placement, node: NodeId) -> bool {
-        let mut all = placement.voters.iter().chain(&placement.outgoing);
-        let is_healthy = |other: &NodeId| self.nodes.get(other).is_some_and(|other| other.is_target());
-        placement.incoming.contains(&node)
-            && match self.nodes[&node].health {
-                Health::Live => false,
-                Health::Impaired => {
-                    placement.outgoing.is_empty() || all.any(|other| *other != node && !is_healthy(other))
-                }
-                Health::Silent | Health::Lost => true,
-            }
-    }
-
     fn replace_voter(&self, partition: PartitionId, placement: &Placement) -> Option<Vec<NodeId>> {
         let voters = &placement.voters;
-        let is_stalled = |node| self.is_stalled(placement, node);
+        let is_stalled = |node| placement.incoming.contains(&node) && self.nodes[&node].health >= Health::Silent;
         // The system partition keeps a node until its removal is complete, so that the removal can be cancelled.
         let is_leaving = |node| partition != self.map.system() && self.map.leaving.contains_key(&node);
         // A live voter cannot move if the others need it for a majority. The move would only block other moves.

@@ -181,23 +181,17 @@ fn moves_to_an_impaired_node_continue_but_none_begins() {
     }
 }
 
-/// Symptom: a drain failed after 10 s, because its moves waited for an impaired node while others were free.
+/// Symptom: the target of a removal was impaired for a moment. The removed node gave up its votes at once, and the
+/// next failure stopped all partitions.
 #[test]
-fn moves_to_an_impaired_node_end_if_another_node_of_their_partition_needs_them() {
-    for is_drained in [true, false] {
-        let mut cluster = Cluster::new("aaa", 12);
-        cluster.add("aa");
-        cluster.run(false);
-        cluster.health.insert(4, Health::Impaired);
-        if is_drained {
-            cluster.map.apply(&MapCommand::Drain { id: NodeId(1) });
-        } else {
-            cluster.health.insert(1, Health::Silent);
-        }
-        cluster.run(false);
-        let mut placements = cluster.map.placements[..12].iter();
-        assert!(!placements.any(|placement| placement.voters.contains(&NodeId(4)) && placement.contains(NodeId(1))));
-    }
+fn a_removal_keeps_three_voters_while_its_target_is_impaired() {
+    let mut cluster = Cluster::new("aaa", 12);
+    cluster.add("a");
+    cluster.map.apply(&MapCommand::Remove { id: NodeId(3) });
+    cluster.run(false);
+    cluster.health.insert(4, Health::Impaired);
+    cluster.run(false);
+    assert!(cluster.map.placements[..12].iter().all(|placement| placement.voters.len() == 3));
 }
 
 #[test]
