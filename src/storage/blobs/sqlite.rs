@@ -199,7 +199,8 @@ impl Blobs for SqliteBlobs {
 fn connect(path: &Path) -> rusqlite::Result<Connection> {
     let connection = Connection::open(path)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
-    connection.pragma_update(None, "journal_mode", "WAL")?;
+    // A failed write or sync is reported after the row of this statement. `pragma_update` would not read that far.
+    connection.query_one("PRAGMA journal_mode = WAL", (), |_| Ok(()))?;
     connection.pragma_update(None, "synchronous", "FULL")?;
     connection.pragma_update(None, "wal_autocheckpoint", 0)?;
     // The `-wal` file grows while another program reads the database. This limit lets it shrink afterwards.
