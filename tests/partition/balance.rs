@@ -180,13 +180,17 @@ fn short_leaderships_do_not_delay_another_preferred_replica() {
 /// Symptom: a node with the priority 0 led for a minute, although both other nodes were healthy.
 #[test]
 fn short_leaderships_do_not_keep_a_leader_whose_priority_is_below_that_of_a_third_voter() {
-    for (priorities, slow, intervals) in [
-        ([2, 1, 0], None, [1, 1, 1, 1]),
-        ([2, 1, 0], Some(NodeId(2)), [1, 1, 2, 4]),
-        ([2, 1, 1], None, [1, 1, 2, 4]),
+    for (priorities, impaired, slow, intervals) in [
+        ([2, 1, 0], None, None, [1, 1, 1, 1]),
+        ([2, 1, 0], Some(NodeId(2)), None, [1, 1, 2, 4]),
+        ([2, 1, 0], None, Some(NodeId(2)), [1, 1, 2, 4]),
+        ([2, 1, 1], None, None, [1, 1, 2, 4]),
     ] {
         let mut replicas = replicas_with_priorities(priorities);
-        replicas.node(2).core.set_impaired_and_slow(&[], slow.as_slice());
+        replicas
+            .node(2)
+            .core
+            .set_impaired_and_slow(impaired.as_slice(), slow.as_slice());
         for intervals in intervals {
             end_leadership(&mut replicas, Duration::ZERO);
             assert_eq!(intervals_until_the_leader_changes(&mut replicas), Some(intervals));

@@ -108,7 +108,8 @@ impl Core {
         let is_outranked = members
             .iter()
             .filter(|(node, member)| **node != next && member.is_voter && Some(member.priority) > priority)
-            .any(|(node, _)| self.raft.live_follower(*node).is_some() && !self.raft.is_slow(*node));
+            .filter_map(|(node, _)| self.raft.live_follower(*node))
+            .any(|voter| !self.raft.is_slow(voter.node) && !self.raft.is_impaired(voter.node));
         match self.balance.preferred.node == Some(next) && !self.raft.is_slow(own) && !is_outranked {
             true => self.balance.preferred.return_ticks,
             false => 0,
