@@ -379,6 +379,19 @@ fn log_is_compacted_only_below_saved_rows() {
     assert_eq!(node.query_now("count"), "count 3000, alarms 0");
 }
 
+/// Symptom: a new node got all locks of a young cluster as entries, which filled its slow link.
+#[test]
+fn a_short_log_is_compacted_once_if_its_state_is_large() {
+    let mut node = Bench::single();
+    for (command, compactions) in [("a", 0), ("grow", 1), ("b", 1)] {
+        node.propose(command);
+        node.settle();
+        node.save_state();
+        node.tick();
+        assert_eq!(node.compacted.len(), compactions, "after {command}");
+    }
+}
+
 /// Three replicas. The third one lacks entries that the others have compacted.
 fn replicas_with_one_behind() -> harness::Replicas {
     let mut replicas = replicas();

@@ -96,7 +96,9 @@ impl Core {
     /// Removes the log entries that no follower needs, if their effects are saved here.
     pub(super) fn compact(&mut self, effects: &mut Effects) {
         let base = self.raft.log().base().index;
-        let step = if base < self.checkpoints.cut {
+        // A new replica gets the whole log if no entry was removed yet. A snapshot is better: it adapts to a slow link.
+        let needs_first_cut = base == Index(0) && self.machine.bytes() > limits::SNAPSHOT_ROWS_BYTES_MAX;
+        let step = if needs_first_cut || base < self.checkpoints.cut {
             1
         } else {
             self.keeping.compact_entries
