@@ -197,6 +197,10 @@ pub const ROW_KEY_BYTES_MAX: usize = 4 * 1024;
 pub const ROW_VALUE_BYTES_MAX: usize = 256 * 1024;
 /// The maximum size of the keys and values in one message of a snapshot. A message has at least one row.
 pub const SNAPSHOT_ROWS_BYTES_MAX: usize = 128 * 1024;
+/// The smallest size that a receiver asks for. It begins with this size, and adds it after each message in time.
+pub const SNAPSHOT_ROWS_BYTES_STEP: usize = 8 * 1024;
+/// If rows arrive after this number of ticks or later, the size is halved. It is 40 % of an election timeout.
+pub const SNAPSHOT_LATE_TICKS: u32 = 8;
 /// The maximum number of snapshot messages that a replica requests between two ticks. This limits the network bandwidth
 /// of a transfer.
 pub const SNAPSHOT_MESSAGES_PER_TICK_MAX: u32 = 16;

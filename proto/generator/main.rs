@@ -32,6 +32,8 @@ const JSON: &str = "Frame Greeting Refusal PartitionMessage Position PreVote Pre
     SnapshotRow SnapshotEnd SnapshotWanted VacateRequest Removed NodeHeartbeat MovedNode";
 const JSON_BYTES: &str =
     "Entry.payload SnapshotRequest.after SnapshotRows.after SnapshotRow.key SnapshotRow.value SnapshotEnd.membership";
+/// Frames of earlier versions do not have these fields.
+const JSON_ADDED: &str = "Heartbeat.held_by_all SnapshotRequest.bytes_max";
 
 fn main() -> Result<()> {
     for (path, content) in generate()? {
@@ -83,8 +85,10 @@ fn with_json(mut builder: tonic_prost_build::Builder) -> tonic_prost_build::Buil
             for_nodes("serde(with = \"super::json::text\")"),
         );
     }
-    // Frames of earlier versions do not have this field.
-    builder.field_attribute(".kapu.v1.Heartbeat.held_by_all", for_nodes("serde(default)"))
+    for field in JSON_ADDED.split(' ') {
+        builder = builder.field_attribute(format!(".kapu.v1.{field}"), for_nodes("serde(default)"));
+    }
+    builder
 }
 
 /// The description of the services for clients, for gRPC reflection.

@@ -33,7 +33,7 @@ use crate::partition::event::{Event, Reply};
 use crate::partition::log_clock::{LogClock, Passed};
 use crate::partition::pending::{Asked, Pending, Question};
 use crate::partition::room::{Share, StateBytes};
-use crate::partition::snapshots::Snapshots;
+use crate::partition::snapshots::{Snapshots, Wanted};
 use crate::partition::watches::Watches;
 use crate::raft::{Body, FollowerStatus, Message, Position, Raft, Role};
 use crate::status::PartitionStatus;
@@ -279,7 +279,10 @@ impl Core {
     /// A message of a peer: for Raft, or with rows of a snapshot.
     fn step(&mut self, message: Message) {
         match message.body {
-            Body::SnapshotRequest { at, after } => self.snapshots.requested(message.from, at, after),
+            Body::SnapshotRequest { at, after, bytes_max } => {
+                let to = message.from;
+                self.snapshots.requested(at, Wanted { to, after, bytes_max });
+            }
             Body::SnapshotRows(rows) => self.snapshots.arrived(*rows),
             Body::VacateRequest => self.answer_vacate_request(message.from),
             Body::Removed { at } => self.vacate(message, at),

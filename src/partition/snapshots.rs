@@ -2,9 +2,8 @@
 //!
 //! The receiver requests the rows after the last key that it has, and gets one message with rows. Several of
 //! them may wait for its disk. So a slow receiver limits its own rate, and a lost message is requested again.
-//! After a restart of either side, the
-//! transfer continues from the last key, as long as a leader offers the same state. Heartbeats and other partitions
-//! wait for at most one message with rows.
+//! After a restart of either side, the transfer continues from the last key, as long as a leader offers the same state.
+//! Heartbeats and votes wait behind the rows, so the receiver asks for smaller messages while they arrive late.
 //!
 //! ```text
 //! leader    behind ─▶ Open ─▶ offer ···            rows ◀── Read ◀── request
@@ -20,6 +19,7 @@ mod shell;
 #[cfg(test)]
 mod tests;
 
+pub use serve::Wanted;
 pub use shell::{SnapshotShared, SnapshotTasks};
 
 use bytes::Bytes;
@@ -36,8 +36,8 @@ pub enum Step {
     Open,
     /// Close the view, which is not needed any more.
     Close,
-    /// Read the rows after this key for this follower; the result goes to [`Snapshots::read`].
-    Read(NodeId, Bytes),
+    /// Read rows for a follower; the result goes to [`Snapshots::read`].
+    Read(Wanted),
     /// Prepare to receive the state at this position; [`Snapshots::staged`] gets the last key that is already stored.
     Receive(Position),
     /// Store these rows; the result goes to [`Snapshots::staged`].
@@ -89,6 +89,8 @@ struct Incoming {
     /// The interval between two requests for the same rows. It doubles with each repetition, and stays that long: the
     /// rows may only be late, and their copies would then delay the next rows even more.
     ask_again_ticks: u32,
+    /// The size of the rows that the next request asks for.
+    bytes_max: usize,
     requests_this_tick: u32,
 }
 
@@ -140,10 +142,10 @@ impl Snapshots {
 
     /// Handles a request for rows. If the requested state is not the open one, the follower will get an offer of the
     /// open one.
-    pub fn requested(&mut self, from: NodeId, at: Position, after: Bytes) {
+    pub fn requested(&mut self, at: Position, wanted: Wanted) {
         if self.outgoing.open == Some(at) {
             self.outgoing.idle_ticks = 0;
-            self.steps.push(Step::Read(from, after));
+            self.steps.push(Step::Read(wanted));
         }
     }
 
@@ -193,6 +195,7 @@ impl Snapshots {
             stage: Stage::Preparing,
             silent_ticks: 0,
             ask_again_ticks: limits::SNAPSHOT_ASK_AGAIN_TICKS,
+            bytes_max: limits::SNAPSHOT_ROWS_BYTES_STEP,
             requests_this_tick: 0,
         });
         self.steps.push(Step::Receive(at));
@@ -227,6 +230,7 @@ impl Snapshots {
             && rows.after == incoming.after;
         if wanted && rows.checksum == rows.computed_checksum() {
             incoming.stage = Stage::Staging;
+            incoming.adapt_size();
             incoming.silent_ticks = 0;
             self.steps.push(Step::Stage(rows));
         }
@@ -313,6 +317,7 @@ impl Snapshots {
             let body = Body::SnapshotRequest {
                 at: incoming.at,
                 after: incoming.after.clone(),
+                bytes_max: incoming.bytes_max,
             };
             self.send.push((incoming.from, body));
         }
@@ -351,6 +356,15 @@ impl Snapshots {
 }
 
 impl Incoming {
+    /// Chooses the next size when rows arrive. As in TCP, it grows slowly and falls fast, so transfers share a link.
+    fn adapt_size(&mut self) {
+        let bytes = match self.silent_ticks < limits::SNAPSHOT_LATE_TICKS {
+            true => self.bytes_max + limits::SNAPSHOT_ROWS_BYTES_STEP,
+            false => self.bytes_max / 2,
+        };
+        self.bytes_max = bytes.clamp(limits::SNAPSHOT_ROWS_BYTES_STEP, limits::SNAPSHOT_ROWS_BYTES_MAX);
+    }
+
     /// Whether the transfer has stalled: no rows have arrived for a long time.
     const fn is_stuck(&self) -> bool {
         matches!(self.stage, Stage::Requesting { .. }) && self.silent_ticks >= limits::SNAPSHOT_REPLACE_TICKS

@@ -185,6 +185,8 @@ pub enum Body {
         at: Position,
         /// Return the rows after this key; empty for the first rows. Keys are never empty.
         after: Bytes,
+        /// The maximum size of the rows in the reply; not zero. A reply has at least one row.
+        bytes_max: usize,
     },
     /// Rows of a snapshot. Raft itself does not process this message.
     SnapshotRows(Box<SnapshotRows>),

@@ -81,11 +81,27 @@ pub(super) mod text {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::Body;
+    use crate::wire::reader::Fields;
+    use crate::wire::snapshot;
 
     #[test]
     fn a_heartbeat_of_an_earlier_version_is_read() {
         let bytes = from_line::<pb::Heartbeat>(br#"{"commit":3,"round":2,"compact":1}"#).unwrap();
         let heartbeat = pb::Heartbeat::decode(bytes).unwrap();
         assert_eq!((heartbeat.compact, heartbeat.held_by_all), (1, 0));
+    }
+
+    #[test]
+    fn a_request_for_rows_of_an_earlier_version_has_no_limit() {
+        let bytes = from_line::<pb::SnapshotRequest>(br#"{"at":null,"after":"key"}"#).unwrap();
+        let request = snapshot::decode_request(Fields::of(&bytes)).unwrap();
+        assert!(matches!(
+            request,
+            Body::SnapshotRequest {
+                bytes_max: usize::MAX,
+                ..
+            }
+        ));
     }
 }

@@ -85,7 +85,11 @@ fn encode_body(out: &mut Vec<u8>, body: &Body) {
         Body::HeartbeatResponse { round } => PbBody::HeartbeatResponse(pb::HeartbeatResponse { round }),
         Body::TimeoutNow { stays } => PbBody::TimeoutNow(pb::TimeoutNow { stays }),
         Body::Snapshot { at } => snapshot::encode_snapshot(at),
-        Body::SnapshotRequest { at, ref after } => snapshot::encode_request(at, after),
+        Body::SnapshotRequest {
+            at,
+            ref after,
+            bytes_max,
+        } => snapshot::encode_request(at, after, bytes_max),
         Body::SnapshotRows(ref rows) => snapshot::encode_rows(rows),
         Body::SnapshotWanted => PbBody::SnapshotWanted(pb::SnapshotWanted {}),
         Body::VacateRequest => PbBody::VacateRequest(pb::VacateRequest {}),

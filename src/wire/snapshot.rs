@@ -31,10 +31,11 @@ pub(super) fn encode_snapshot(at: Position) -> PbBody {
     })
 }
 
-pub(super) fn encode_request(at: Position, after: &Bytes) -> PbBody {
+pub(super) fn encode_request(at: Position, after: &Bytes, bytes_max: usize) -> PbBody {
     PbBody::SnapshotRequest(pb::SnapshotRequest {
         at: encode_position(at),
         after: after.clone(),
+        bytes_max: bytes_max as u64,
     })
 }
 
@@ -68,17 +69,22 @@ pub(super) fn decode_snapshot(mut fields: Fields<'_>) -> Result<Body, DecodeErro
 }
 
 pub(super) fn decode_request(mut fields: Fields<'_>) -> Result<Body, DecodeError> {
-    let (mut at, mut after) = (Position::default(), &[][..]);
+    let (mut at, mut after, mut bytes_max) = (Position::default(), &[][..], 0);
     while let Some(field) = fields.read()? {
         match field.number {
             1 => at = decode_position(field)?,
             2 => after = key(field)?,
+            3 => bytes_max = field.varint()?,
             _ => {}
         }
     }
     Ok(Body::SnapshotRequest {
         at,
         after: Bytes::copy_from_slice(after),
+        bytes_max: usize::try_from(bytes_max)
+            .ok()
+            .filter(|bytes| *bytes > 0)
+            .unwrap_or(usize::MAX),
     })
 }
 

@@ -10,7 +10,7 @@ use kapu::error::PartitionError;
 use kapu::hlc::{Hlc, HybridClock};
 use kapu::machine::{self, Outbox, RestoreError, Row, StateMachine, Ticket};
 use kapu::map::{Assignment, MapNode, Placement};
-use kapu::partition::snapshots::{Finished, Step};
+use kapu::partition::snapshots::{Finished, Step, Wanted};
 use kapu::partition::{AdminRefusal, Applied, AppliedEntry, Core, Effects, Event, Flush, Now, Reply};
 use kapu::raft::{
     Body, Config, DurableLog, Entry, EntryReader, HardState, Member, Membership, Message, Persist, Position, Raft,
@@ -612,7 +612,7 @@ impl Bench {
                     self.core.handle(Event::SnapshotOpened(opened));
                 }
             }
-            Step::Read(to, after) => {
+            Step::Read(Wanted { to, after, .. }) => {
                 let (mark, rows) = self.open.clone().expect("it is open");
                 let rows = rows.into_iter().filter(|row| row.key > after);
                 let mut rows = SnapshotRows {

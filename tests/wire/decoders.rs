@@ -370,7 +370,11 @@ fn of_snapshots(at: Position) -> [Body; 3] {
     let after = Bytes::from_static(b"key");
     [
         Body::Snapshot { at },
-        Body::SnapshotRequest { at, after },
+        Body::SnapshotRequest {
+            at,
+            after,
+            bytes_max: 8192,
+        },
         Body::SnapshotRows(Box::new(rows)),
     ]
 }

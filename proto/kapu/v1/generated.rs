@@ -3484,6 +3484,10 @@ pub struct SnapshotRequest {
     #[prost(bytes = "bytes", tag = "2")]
     #[cfg_attr(feature = "node", serde(with = "super::json::text"))]
     pub after: ::prost::bytes::Bytes,
+    /// The maximum size of the rows in the reply, which has at least one row. Older versions send 0: no limit.
+    #[prost(uint64, tag = "3")]
+    #[cfg_attr(feature = "node", serde(default))]
+    pub bytes_max: u64,
 }
 #[cfg_attr(
     feature = "node",

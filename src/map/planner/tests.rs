@@ -191,7 +191,11 @@ fn a_removal_keeps_three_voters_while_its_target_is_impaired() {
     cluster.run(false);
     cluster.health.insert(4, Health::Impaired);
     cluster.run(false);
-    assert!(cluster.map.placements[..12].iter().all(|placement| placement.voters.len() == 3));
+    assert!(
+        cluster.map.placements[..12]
+            .iter()
+            .all(|placement| placement.voters.len() == 3)
+    );
 }
 
 #[test]

@@ -9,8 +9,15 @@ use crate::raft::{SnapshotEnd, SnapshotRows};
 use crate::storage::{StateSnapshot, StorageError};
 use crate::types::NodeId;
 
-/// A follower, and the key after which it needs rows.
-pub type Wanted = (NodeId, Bytes);
+/// The rows that a follower has requested.
+pub struct Wanted {
+    /// The follower.
+    pub to: NodeId,
+    /// The last key that it has.
+    pub after: Bytes,
+    /// The maximum size of the rows that it wants in one message.
+    pub bytes_max: usize,
+}
 
 /// Reports that `snapshot` is open. Then reads the requested rows, at most `bytes_max` bytes at a time, until all
 /// senders are dropped.
@@ -24,9 +31,9 @@ pub async fn run(
     bytes_max: usize,
 ) -> Result<(), StorageError> {
     mailbox.push(Event::SnapshotOpened(snapshot.mark().applied));
-    while let Some((to, after)) = wanted.recv().await {
-        let rows = Box::new(read(&*snapshot, after, bytes_max)?);
-        mailbox.push(Event::SnapshotRead { to, rows });
+    while let Some(wanted) = wanted.recv().await {
+        let rows = Box::new(read(&*snapshot, wanted.after, wanted.bytes_max.min(bytes_max))?);
+        mailbox.push(Event::SnapshotRead { to: wanted.to, rows });
     }
     Ok(())
 }

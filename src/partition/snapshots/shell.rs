@@ -56,7 +56,7 @@ impl SnapshotTasks {
             Step::Open => self.open(partition, shared, mailbox),
             Step::Close => self.serving = None,
             // If the request is dropped here, the follower sends it again.
-            Step::Read(to, after) => drop(self.serving.as_ref().map(|serving| serving.try_send((to, after)))),
+            Step::Read(wanted) => drop(self.serving.as_ref().map(|serving| serving.try_send(wanted))),
             Step::Receive(at) => self.receive(at, partition, shared, mailbox),
             Step::Stage(rows) => {
                 if let Some(receiving) = &self.receiving {

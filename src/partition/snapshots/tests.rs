@@ -153,6 +153,35 @@ fn on_a_slow_link_the_repeated_requests_end() {
     assert_eq!(link, [Bytes::from_static(&[39])]);
 }
 
+/// The sizes of 100 messages of one transfer, if `ticks` gives the time from a request to its rows.
+fn sizes_on_link(ticks: impl Fn(usize) -> usize) -> Vec<usize> {
+    let (mut snapshots, mut sizes) = (receiving(), vec![limits::SNAPSHOT_ROWS_BYTES_STEP]);
+    for number in 1..100 {
+        (0..ticks(sizes[number - 1])).for_each(|_| snapshots.tick());
+        snapshots.arrived(rows(10, "", &[]));
+        // The own disk is slow, which says nothing about the link.
+        (0..limits::SNAPSHOT_LATE_TICKS).for_each(|_| snapshots.tick());
+        snapshots.staged(at(10), Bytes::new(), None);
+        match snapshots.send.pop() {
+            Some((_, Body::SnapshotRequest { bytes_max, .. })) => sizes.push(bytes_max),
+            other => panic!("{other:?}"),
+        }
+    }
+    sizes
+}
+
+/// Symptom: a node failed during a join over 4 Mbit/s. A partition then had no leader for 25 s, because its votes
+/// waited behind the rows of other partitions.
+#[test]
+fn the_size_of_the_messages_follows_the_link() {
+    const BYTES_PER_TICK: usize = 4 * 1024;
+    let slow = sizes_on_link(|bytes| bytes / BYTES_PER_TICK);
+    let ticks = slow[10..].iter().map(|bytes| bytes / BYTES_PER_TICK);
+    assert_eq!((ticks.clone().min(), ticks.max()), (Some(4), Some(8)));
+    assert_eq!(sizes_on_link(|_| 5)[15..], [limits::SNAPSHOT_ROWS_BYTES_MAX; 85]);
+    assert_eq!(sizes_on_link(|_| 25), [limits::SNAPSHOT_ROWS_BYTES_STEP; 100]);
+}
+
 #[test]
 fn repeated_requests_keep_the_snapshot_of_the_leader_open() {
     let mut snapshots = receiving();
@@ -207,13 +236,21 @@ fn after_an_equal_offer_rows_are_requested_from_the_new_leader() {
 #[test]
 fn rows_are_read_only_of_what_is_open() {
     let mut snapshots = Snapshots::default();
-    snapshots.requested(NodeId(2), at(10), Bytes::new());
+    let wanted = || Wanted {
+        to: NodeId(2),
+        after: Bytes::new(),
+        bytes_max: 1,
+    };
+    snapshots.requested(at(10), wanted());
     assert!(snapshots.steps.is_empty());
     snapshots.outgoing.open = Some(at(10));
-    snapshots.requested(NodeId(2), at(9), Bytes::new());
+    snapshots.requested(at(9), wanted());
     assert!(snapshots.steps.is_empty());
-    snapshots.requested(NodeId(2), at(10), Bytes::new());
-    assert!(matches!(snapshots.steps.pop(), Some(Step::Read(NodeId(2), _))));
+    snapshots.requested(at(10), wanted());
+    assert!(matches!(
+        snapshots.steps.pop(),
+        Some(Step::Read(Wanted { to: NodeId(2), .. }))
+    ));
 }
 
 #[test]

@@ -143,9 +143,12 @@ fn body() -> impl Strategy<Value = (Body, u64)> {
         counter().prop_map(|round| Body::HeartbeatResponse { round }),
         any::<bool>().prop_map(|stays| Body::TimeoutNow { stays }),
         position().prop_map(|at| Body::Snapshot { at }),
-        (position(), prop::collection::vec(any::<u8>(), 0..30)).prop_map(|(at, after)| Body::SnapshotRequest {
-            at,
-            after: after.into()
+        (position(), prop::collection::vec(any::<u8>(), 0..30), 1..=usize::MAX).prop_map(|(at, after, bytes_max)| {
+            Body::SnapshotRequest {
+                at,
+                after: after.into(),
+                bytes_max,
+            }
         }),
         Just(Body::SnapshotWanted),
         Just(Body::VacateRequest),
