@@ -22,6 +22,7 @@ CASES = {
     "DiskHangs": (1, {"kapu_disk_hangs": (0, 1)}),
     "Paused": (2, {"kapu_pause_remaining_seconds": (0, 60)}),
     "NodeDown": (3, {'kapu_peer_up peer="2"': (0, 0), 'kapu_peer_draining peer="2"': (1, 0)}),
+    "LinkDown": (6, {'kapu_peer_up peer="2"': (1, 0), 'kapu_peer_up peer="2" pod="other"': (1, 1)}),
     "NodeNotScraped": (11, {"up": (1, 0), "kapu_ready": (1, 1)}),
     "TooFewReplicas": (11, {"kapu_degraded_partitions": (0, 1)}),
     "NodeLags": (11, {'kapu_peer_lag_entries peer="2"': (9000, 11000), 'kapu_peer_up peer="2"': (1, 1)}),

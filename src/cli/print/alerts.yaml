@@ -69,6 +69,14 @@ groups:
           summary: "Node {{ $labels.peer }} of {{ $labels.job }} is down or cut off, or its disk hangs."
           description: "Read its log. If it is down, start it with its data directory. After exit code 78, do what its last message says."
 
+      - alert: KapuLinkDown
+        expr: kapu_peer_up == 0 and on (job, peer) kapu_peer_up == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no contact with node {{ $labels.peer }}, but other nodes have."
+          description: "If another node stops, all locks may stop. Check the firewalls and the routes between the peer ports of these two nodes."
+
       - alert: KapuNodeNotScraped
         expr: up == 0 and on (job) kapu_ready
         for: 10m
