@@ -185,9 +185,17 @@ pub struct NodeInfo {
     pub leaderless: u32,
     /// The newest feature level that it supports; zero if that is not known.
     pub level: FeatureLevel,
+    /// Whether the node that replies gets no heartbeats from it.
+    pub is_unheard: bool,
 }
 
 impl NodeInfo {
+    /// Whether it is neither drained nor being removed.
+    #[must_use]
+    pub const fn takes_replicas(&self) -> bool {
+        !self.is_draining && !self.is_leaving
+    }
+
     /// Whether it has given all replicas with keys away.
     #[must_use]
     pub const fn is_drained(&self) -> bool {

@@ -135,7 +135,7 @@ pub fn few_voters(view: &ClusterView) -> Option<String> {
     let needed = (view.statuses().next()?.replication as usize).min(TOLERANT_VOTERS_MIN);
     let partitions = name_partitions(view, |replica| replica.membership.voters().count() < needed)?;
     Some(format!(
-        "fewer than {needed} voters in {partitions}, so one more failure can stop locks; start the missing nodes, or add new ones"
+        "fewer than {needed} voters in {partitions}, so one more failure can stop locks; start or add nodes until {needed} are running, and wait for their replicas"
     ))
 }
 
@@ -167,16 +167,30 @@ fn low_replication(view: &ClusterView) -> Option<String> {
     ))
 }
 
-/// Names the nodes that reply to this program, but not to a leader. Skips those that report the reason themselves.
+/// Names the nodes that reply to this program, but not to another node. Skips those that report the reason themselves.
 pub fn unreached_nodes(view: &ClusterView) -> Option<String> {
     let is_up = |node: &NodeId| view.status(*node).is_some_and(|status| status.trouble().is_none());
-    let (leader, nodes) = view.leaders().find_map(|(leader, replica)| {
+    let of_leaders = view.leaders().map(|(leader, replica)| {
         let silent = replica.followers.iter().filter(|follower| !follower.is_live);
-        let nodes: Vec<_> = silent.map(|follower| follower.node).filter(is_up).collect();
-        (!nodes.is_empty()).then_some((leader, nodes))
-    })?;
+        (
+            leader,
+            Vec::from_iter(silent.map(|follower| follower.node).filter(is_up)),
+        )
+    });
+    // Two followers need each other as soon as their leader stops.
+    let of_others = view
+        .statuses()
+        .filter(|status| status.trouble().is_none())
+        .map(|status| {
+            let silent = status.nodes.iter().filter(|info| info.is_unheard);
+            (
+                status.node_id,
+                Vec::from_iter(silent.map(|info| info.node).filter(is_up)),
+            )
+        });
+    let (other, nodes) = of_leaders.chain(of_others).find(|(_, nodes)| !nodes.is_empty())?;
     Some(format!(
-        "node {} runs, but does not reply to node {leader}. If it has just started, wait. Otherwise check its peer address in \
+        "node {} runs, but does not reply to node {other}. If it has just started, wait. Otherwise check its peer address in \
          `kapu node list`, the firewalls, and the disks of these nodes",
         list_nodes(&nodes)
     ))
@@ -213,9 +227,21 @@ pub fn lagging_nodes(before: &ClusterView, now: &ClusterView) -> Option<String> 
     })
 }
 
+/// Names the partitions that lack voters, although enough nodes run. Their new replicas still wait for the data.
+pub fn growing_partitions(view: &ClusterView) -> Option<String> {
+    let takers = view
+        .members()
+        .filter(|info| info.takes_replicas() && view.has_replied(info.node));
+    let wanted = takers.count().min(view.statuses().next()?.replication as usize);
+    let partitions = name_partitions(view, |replica| replica.membership.voters().count() < wanted)?;
+    Some(format!(
+        "new replicas of {partitions} have no vote yet; do not stop a node now. `kapu node list` shows the progress"
+    ))
+}
+
 /// Why the other nodes have no memory for the replicas of `node`, if the locks are spread evenly.
 pub fn lacks_memory(view: &ClusterView, node: NodeId) -> Option<String> {
-    let takers = view.members().filter(|info| !info.is_draining && !info.is_leaving);
+    let takers = view.members().filter(|info| info.takes_replicas());
     let mut zones: BTreeMap<_, _> = takers.map(|info| (info.node, &info.zone)).collect();
     zones.remove(&node)?;
     let own = view.status(node)?;

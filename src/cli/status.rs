@@ -1,8 +1,4 @@
 //! `kapu status`: shows all nodes and partitions of a cluster.
-//!
-//! The exit code is 0 if every partition has a leader, 1 if not, and 69 if no node replies. With `--check`, it is 0
-//! only if all nodes take part, are up to date, and have no warning.
-//! Advice on the placement of replicas and on memory limits does not count.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,9 +24,8 @@ const CATCH_UP_POLL: Duration = Duration::from_millis(100);
 /// Arguments of `kapu status`.
 #[derive(Debug, clap::Args)]
 pub struct StatusArgs {
-    /// Also exit with 1 if a node does not reply or does not take part in its cluster, unless it is drained; if it has
-    /// a warning; if its election timeout is more than twice that of another node; or if it still lacks committed
-    /// entries after 3s. A slow disk does not count
+    /// Also exit with 1 if a node is down, cut off, or still behind after 3s, or if something needs repair, such as a
+    /// certificate. Drained nodes may be down. Slow disks, clocks, zones and memory limits do not count
     #[arg(long)]
     check: bool,
     /// Show each replica of each partition [default: only partitions without a leader]
@@ -38,7 +33,7 @@ pub struct StatusArgs {
     replicas: bool,
 }
 
-/// Requests the status of all nodes and prints it.
+/// Requests the status of all nodes and prints it. Without `--check`, it exits with 0 if all partitions have a leader.
 ///
 /// # Errors
 /// [`Failure`] if no node replies.
@@ -56,49 +51,56 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
     let mut page = Page::of(&view);
     page.shows_all = args.replicas;
     output.print(&page)?;
-    let mut warnings = node_warnings(&view);
-    warnings.extend(view.statuses().find_map(|status| status.pause_warning()));
-    warnings.extend(advice::unreached_nodes(&view));
-    warnings.extend(advice::shared_address(&view));
-    warnings.extend(advice::election_timeouts(&view));
-    warnings.extend(lagging);
-    warnings.extend(advice::hidden_nodes(&view));
-    warnings
-        .iter()
-        .chain(&advice::needed_nodes(&view))
-        .chain(&advice::about_placement(&view))
-        .chain(&advice::memory_limits(&view))
-        .chain(&advice::upgrade(&view))
-        .chain(&advice::time_ahead(&view, SystemClock.wall()))
-        .for_each(note);
-    let missing = page
-        .nodes
-        .iter()
-        .filter(|row| (!row.reachable || row.waits_for.is_some()) && !row.drained);
-    // Before the founding, the addresses of other nodes are not known.
-    let name = |row: &NodeRow| match row.node {
-        Some(node) if row.address.is_empty() => format!("node {node}"),
-        _ => row.address.clone(),
-    };
-    let missing: Vec<_> = missing.map(name).collect();
-    if args.check && !missing.is_empty() {
-        note(format_args!(
-            "check failed: these nodes are down, or report a problem: {}. The table shows why",
-            missing.join(", ")
-        ));
-        return Ok(Exit::No);
+    let mut problems = problems(&view);
+    if args.check {
+        problems.extend(lagging);
+        problems.extend(page.missing_nodes());
+        problems.extend((!view.is_ready()).then(|| "not all partitions have a leader".to_owned()));
     }
-    let is_well = view.is_ready() && (!args.check || warnings.is_empty());
+    let prefix = if args.check { "check failed: " } else { "" };
+    problems
+        .iter()
+        .for_each(|problem| note(format_args!("{prefix}{problem}")));
+    hints(&view).for_each(note);
+    let is_well = if args.check {
+        problems.is_empty()
+    } else {
+        view.is_ready()
+    };
     Ok(if is_well { Exit::Yes } else { Exit::No })
 }
 
+/// What an operator must repair. Each of them fails `--check`.
+fn problems(view: &ClusterView) -> Vec<String> {
+    let mut problems = node_warnings(view);
+    problems.extend(view.statuses().find_map(|status| status.pause_warning()));
+    problems.extend(advice::unreached_nodes(view));
+    problems.extend(advice::shared_address(view));
+    problems.extend(advice::election_timeouts(view));
+    problems.extend(advice::hidden_nodes(view));
+    problems
+}
+
+/// Advice that does not fail `--check`.
+fn hints(view: &ClusterView) -> impl Iterator<Item = String> {
+    let hints = [
+        advice::needed_nodes(view),
+        advice::about_placement(view),
+        advice::memory_limits(view),
+        advice::upgrade(view),
+        advice::time_ahead(view, SystemClock.wall()),
+    ];
+    hints.into_iter().flatten()
+}
+
 /// Under load, followers always lack the latest entries. So this waits a moment until all have what was committed in
-/// the `first` view. Returns the last view, and a warning if they do not.
+/// the `first` view, and until new ones are connected and vote. Returns the last view, and a warning if they lag.
 async fn await_followers(client: &Client, timeout: Duration, first: &ClusterView) -> (ClusterView, Option<String>) {
     let (deadline, mut view) = (SystemClock.now() + CATCH_UP_MAX, first.clone());
     loop {
-        let lagging = advice::lagging_nodes(first, &view);
-        if lagging.is_none() || SystemClock.now() >= deadline {
+        let lagging = advice::lagging_nodes(first, &view).or_else(|| advice::growing_partitions(&view));
+        let is_settled = lagging.is_none() && advice::unreached_nodes(&view).is_none();
+        if is_settled || SystemClock.now() >= deadline {
             return (view, lagging);
         }
         SystemClock.sleep(CATCH_UP_POLL).await;
@@ -228,6 +230,19 @@ impl Page {
         }
     }
 
+    /// Names the nodes that are down or report a problem, unless they are drained.
+    fn missing_nodes(&self) -> Option<String> {
+        let is_missing = |row: &&NodeRow| (!row.reachable || row.waits_for.is_some()) && !row.drained;
+        // Before the founding, the addresses of other nodes are not known.
+        let name = |row: &NodeRow| match row.node {
+            Some(node) if row.address.is_empty() => format!("node {node}"),
+            _ => row.address.clone(),
+        };
+        let missing = Vec::from_iter(self.nodes.iter().filter(is_missing).map(name)).join(", ");
+        (!missing.is_empty())
+            .then(|| format!("these nodes are down, or report a problem: {missing}. The table shows why"))
+    }
+
     fn node_table(&self) -> String {
         let mut rows = vec![
             ["NODE", "ADDRESS", "VERSION", "LOCK MEMORY", "STATE"]
@@ -291,7 +306,7 @@ impl Page {
     }
 
     /// One line for each clock that is too far ahead.
-    fn warnings(&self) -> String {
+    fn clock_warnings(&self) -> String {
         let warn = |row: &NodeRow, clock: &ClockRow| {
             let node = clock.node;
             format!(
@@ -412,7 +427,7 @@ impl Report for Page {
                 self.replication
             ),
         };
-        let warnings = self.warnings();
+        let warnings = self.clock_warnings();
         let gap = if warnings.is_empty() { "" } else { "\n" };
         let (nodes, partitions) = (self.node_table(), self.partition_table());
         format!("{leaders}\n\n{nodes}{partitions}{gap}{warnings}")

@@ -195,6 +195,7 @@ impl NodeHandle {
                 is_draining: map.draining.contains(&node),
                 zone: known.zone,
                 level: known.level,
+                is_unheard: node != self.id() && !self.0.directory.hears(node),
                 ..NodeInfo::default()
             };
             (node, info)

@@ -30,6 +30,7 @@ pub fn encode_status(status: NodeStatus) -> pb::StatusReply {
         replicas: info.replicas,
         leaderless: info.leaderless,
         level: info.level.0,
+        unheard: info.is_unheard,
     };
     let clock_ahead = |(node_id, by_ms): (NodeId, u64)| pb::ClockAhead {
         node_id: node_id.0,
@@ -124,6 +125,7 @@ pub fn decode_status(reply: pb::StatusReply) -> Result<NodeStatus, DecodeError> 
         replicas: info.replicas,
         leaderless: info.leaderless,
         level: FeatureLevel(info.level),
+        is_unheard: info.unheard,
     };
     Ok(NodeStatus {
         cluster: reply.cluster,

@@ -2180,6 +2180,9 @@ pub struct NodeInfo {
     /// The newest feature level that it supports; zero if that is not known.
     #[prost(uint32, tag = "12")]
     pub level: u32,
+    /// Whether the node that replies gets no heartbeats from it.
+    #[prost(bool, tag = "13")]
+    pub unheard: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClockAhead {

@@ -134,6 +134,37 @@ fn a_node_that_the_leader_of_a_lock_partition_does_not_reach_is_named() {
     );
 }
 
+/// Symptom: the same, but the third node led all partitions, so no leader noticed the cut.
+#[test]
+fn two_followers_that_do_not_reach_each_other_are_named() {
+    let mut replies = [1, 2, 3].map(|node| (format!("h{node}:1"), Ok(status(node, &[]))));
+    replies[2].1.as_mut().unwrap().nodes[1].is_unheard = true;
+    let warning = unreached_nodes(&ClusterView::of(replies.to_vec())).unwrap();
+    assert!(
+        warning.starts_with("node 2 runs, but does not reply to node 3"),
+        "{warning}"
+    );
+    replies[1].1 = Err("connection refused".to_owned());
+    assert_eq!(unreached_nodes(&ClusterView::of(replies.into())), None);
+}
+
+/// Symptom: two nodes joined a single one, and `kapu status --check` passed before they had any data.
+#[test]
+fn a_partition_grows_until_it_has_a_voter_on_each_usable_node() {
+    let is_growing = |voters: u64, running: u64, is_draining| {
+        let answer = |node| {
+            let mut status = status(node, &[(if node == 1 { Role::Leader } else { Role::Follower }, 1)]);
+            status.nodes[2].is_draining = is_draining;
+            let voters = (1..=voters).map(|id| (NodeId(id), format!("h{id}:2")));
+            status.partitions[0].membership = Membership::of_voters(voters).into();
+            (format!("h{node}:1"), Ok(status))
+        };
+        growing_partitions(&ClusterView::of((1..=running).map(answer).collect())).is_some()
+    };
+    assert!(is_growing(1, 2, false) && is_growing(2, 3, false));
+    assert!(!is_growing(3, 3, false) && !is_growing(2, 2, false) && !is_growing(2, 3, true));
+}
+
 /// Symptom: `kapu status` told the operator to check the firewalls of a node whose disk hung.
 #[test]
 fn a_node_that_knows_why_it_does_not_reply_gets_no_other_advice() {

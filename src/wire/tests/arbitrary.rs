@@ -253,6 +253,7 @@ pub fn node_info() -> impl Strategy<Value = NodeInfo> {
         load: !node,
         replicas: 7,
         leaderless: 2,
+        is_unheard: priority % 2 == 0,
         level: FeatureLevel::CURRENT,
     })
 }

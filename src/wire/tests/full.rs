@@ -63,6 +63,7 @@ fn status(partitions: u32) -> NodeStatus {
         load: u64::MAX,
         replicas: u32::MAX,
         leaderless: u32::MAX,
+        is_unheard: true,
         level: FeatureLevel(u32::MAX),
     };
     NodeStatus {
