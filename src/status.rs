@@ -158,6 +158,21 @@ impl NodeStatus {
     }
 }
 
+/// The node that says that it leads `partition`, with its replica. Only the highest term of all leaders and followers
+/// counts, because a replaced leader may not know that yet.
+pub fn find_leader<'a>(
+    statuses: impl Iterator<Item = &'a NodeStatus>,
+    partition: PartitionId,
+) -> Option<(NodeId, &'a PartitionStatus)> {
+    statuses
+        .filter_map(|status| Some((status.node_id, status.replica(partition)?)))
+        // The requests of a candidate may never arrive, if its disk hangs or it is cut off. If they do, its voters
+        // have its term too.
+        .filter(|(_, replica)| matches!(replica.role, Role::Leader | Role::Follower))
+        .max_by_key(|(_, replica)| (replica.term, replica.role == Role::Leader))
+        .filter(|(_, replica)| replica.role == Role::Leader)
+}
+
 /// The information of a node about a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeInfo {

@@ -12,7 +12,7 @@ use crate::client::Client;
 use crate::error::CallError;
 use crate::limits;
 use crate::raft::Role;
-use crate::status::{NodeInfo, NodeStatus, PartitionStatus};
+use crate::status::{NodeInfo, NodeStatus, PartitionStatus, find_leader};
 use crate::types::{ClusterId, NodeId, PartitionId};
 
 /// An endpoint with its status, or the reason why there is none.
@@ -291,20 +291,10 @@ impl ClusterView {
             .flat_map(|status| status.replicas().map(|replica| (status.node_id, replica)))
     }
 
-    /// The node that says that it leads `partition`, in the highest term of all leaders and followers.
+    /// The leader of `partition`, as [`find_leader`] chooses it.
     #[must_use]
     pub fn leader(&self, partition: PartitionId) -> Option<NodeId> {
-        let mine = || {
-            self.statuses()
-                .filter_map(|status| Some((status.node_id, status.replica(partition)?)))
-        };
-        // The requests of a candidate may never arrive, if its disk hangs or it is cut off. If they do, its voters
-        // have its term too.
-        let others = mine().filter(|(_, replica)| matches!(replica.role, Role::Leader | Role::Follower));
-        let term = others.map(|(_, replica)| replica.term).max()?;
-        mine()
-            .find(|(_, replica)| replica.role == Role::Leader && replica.term == term)
-            .map(|(node, _)| node)
+        find_leader(self.statuses(), partition).map(|(node, _)| node)
     }
 
     /// The status of each partition from its leader.

@@ -11,9 +11,9 @@ use crate::admin::{AdminReply, AdminRequest};
 use crate::api::Entrance;
 use crate::api::rest::{Json, Problem};
 use crate::error::AdminError;
-use crate::raft::{FollowerStatus, Role};
+use crate::raft::FollowerStatus;
 use crate::security::{Access, Permission};
-use crate::status::{NodeInfo, NodeStatus, SLOW_DISK_WARNING};
+use crate::status::{NodeInfo, NodeStatus, SLOW_DISK_WARNING, find_leader};
 use crate::types::{NodeId, PartitionId};
 
 #[derive(Serialize)]
@@ -134,19 +134,16 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
         .collect()
 }
 
-/// A partition as its leader reports it. Only the highest term counts, because a replaced leader may not know that yet.
+/// A partition as its leader reports it.
 fn at_leader(partition: PartitionId, all: &[&NodeStatus]) -> Option<Partition> {
-    let (node, leader) = all
-        .iter()
-        .filter_map(|status| Some((status.node_id, status.replica(partition)?)))
-        .max_by_key(|(_, replica)| (replica.term, replica.role == Role::Leader))?;
+    let (node, leader) = find_leader(all.iter().copied(), partition)?;
     let follower = |follower: &FollowerStatus| Follower {
         node: follower.node.0,
         lag: leader.lag(follower),
         is_live: follower.is_live,
         is_voter: leader.membership.has_vote(follower.node),
     };
-    (leader.role == Role::Leader).then(|| Partition {
+    Some(Partition {
         leader: Some(node.0),
         followers: leader.followers.iter().map(follower).collect(),
         ..Partition::default()
