@@ -16,7 +16,7 @@ use serde::Serialize;
 use crate::cli::advice;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{Output, Report, note, table};
-use crate::cli::view::{ClusterView, look, reach};
+use crate::cli::view::{ClusterView, client_for_replying_nodes, look};
 use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
 use crate::error::AdminError;
@@ -121,7 +121,9 @@ pub async fn run_node(
     let view = see(client, timeout).await?;
     match command {
         NodeCommand::List => {
-            let view = view.completed(&reach(client, &view)?).await;
+            let view = view
+                .ask_through_others(&client_for_replying_nodes(client, &view)?)
+                .await;
             check_leaders(&view)?;
             let list = NodeList::of(&view);
             output.print(&list)?;
@@ -130,9 +132,14 @@ pub async fn run_node(
             Ok(Exit::Yes)
         }
         NodeCommand::Remove { id } => remove(client, NodeId(id), &view, timeout).await,
-        NodeCommand::Drain { id } => drain(&reach(client, &view)?, NodeId(id), &view, timeout).await,
+        NodeCommand::Drain { id } => {
+            drain(&client_for_replying_nodes(client, &view)?, NodeId(id), &view, timeout).await
+        }
         NodeCommand::Keep { id } => {
-            reach(client, &view)?.administrator().keep_node(NodeId(id)).await?;
+            client_for_replying_nodes(client, &view)?
+                .administrator()
+                .keep_node(NodeId(id))
+                .await?;
             note(match view.members().find(|info| info.node == NodeId(id)) {
                 Some(info) if info.is_leaving => format!("the removal of node {id} is cancelled"),
                 Some(info) if info.is_draining => format!("node {id} gets replicas again"),
@@ -156,13 +163,15 @@ pub async fn run_partition(
     let view = see(client, timeout).await?;
     match command {
         PartitionCommand::List => {
-            let view = view.completed(&reach(client, &view)?).await;
+            let view = view
+                .ask_through_others(&client_for_replying_nodes(client, &view)?)
+                .await;
             check_leaders(&view)?;
             output.print(&PartitionList::of(&view))?;
             Ok(Exit::Yes)
         }
         PartitionCommand::Transfer { partition, to } => {
-            let client = reach(client, &view)?;
+            let client = client_for_replying_nodes(client, &view)?;
             output.print(&transfer(&client, &view, partition, to.map(NodeId), timeout).await?)?;
             Ok(Exit::Yes)
         }
@@ -196,7 +205,7 @@ fn check_leaders(view: &ClusterView) -> Result<(), Failure> {
 }
 
 async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Duration) -> Result<Exit, Failure> {
-    let client = reach(client, view)?;
+    let client = client_for_replying_nodes(client, view)?;
     let administrator = client.administrator();
     match administrator.check_removal(node).await {
         Err(AdminError::Refused(_)) => {
@@ -205,7 +214,7 @@ async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Dura
         }
         checked => checked?,
     }
-    let view = view.completed(&client).await;
+    let view = view.ask_through_others(&client).await;
     check_memory(&view, node)?;
     let list = NodeList::of(&view);
     administrator.begin_removal(node).await?;
@@ -223,7 +232,7 @@ async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Dura
         "all partitions have removed node {node}; disable its service before you delete its data directory"
     ));
     // A node may have died during the removal.
-    let view = look(&client, PROGRESS_EVERY).await.completed(&client).await;
+    let view = look(&client, PROGRESS_EVERY).await.ask_through_others(&client).await;
     advice::few_voters(&view)
         .or_else(|| advice::zones(&view))
         .or_else(|| advice::few_nodes(&view))
@@ -237,14 +246,14 @@ fn check_memory(view: &ClusterView, node: NodeId) -> Result<(), Failure> {
 }
 
 async fn drain(client: &Client, node: NodeId, view: &ClusterView, timeout: Duration) -> Result<Exit, Failure> {
-    check_memory(&view.completed(client).await, node)?;
+    check_memory(&view.ask_through_others(client).await, node)?;
     client.administrator().begin_drain(node).await?;
     let brief = client.administrator().with_timeout(PROGRESS_EVERY);
     await_moves(client, (node, "draining"), timeout, async || {
         brief.await_drain(node).await
     })
     .await?;
-    let view = look(client, PROGRESS_EVERY).await.completed(client).await;
+    let view = look(client, PROGRESS_EVERY).await.ask_through_others(client).await;
     note(match view.members().any(|info| info.node == node && !info.is_leaving) {
         true => format!(
             "node {node} is drained; `kapu node keep {node}` uses it again, and `kapu node remove {node}` removes it"
@@ -268,7 +277,7 @@ async fn await_moves(
             Err(error) if error.is_retryable() => error,
             result => return Ok(result?),
         };
-        let view = look(client, timeout).await.completed(client).await;
+        let view = look(client, timeout).await.ask_through_others(client).await;
         let moved = view
             .leaders()
             .filter(|(_, replica)| Some(replica.partition) != view.system() && !replica.membership.has_vote(node));

@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::cli::advice;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{Output, Report, note, table};
-use crate::cli::view::{ClusterView, NodeView, look, reach};
+use crate::cli::view::{ClusterView, NodeView, client_for_replying_nodes, look};
 use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
 use crate::config::LogEngine;
@@ -46,7 +46,9 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
     view.check_replies()?;
     // An address that belongs to another cluster is a fault, even if the node can be reached in another way.
     if view.foreign.is_empty() {
-        view = view.completed(&reach(client, &view)?).await;
+        view = view
+            .ask_through_others(&client_for_replying_nodes(client, &view)?)
+            .await;
     }
     let mut page = Page::of(&view);
     page.shows_all = args.replicas;

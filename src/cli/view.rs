@@ -74,7 +74,7 @@ pub async fn look(client: &Client, timeout: std::time::Duration) -> ClusterView 
 }
 
 /// A client for all nodes that replied, because any of them may be a leader. Other clusters refuse the requests.
-pub fn reach(client: &Client, view: &ClusterView) -> Result<Client, Failure> {
+pub fn client_for_replying_nodes(client: &Client, view: &ClusterView) -> Result<Client, Failure> {
     let addresses = view.nodes.iter().filter(|node| node.state.is_ok());
     let client = client.at(addresses.map(|node| node.address.clone()))?;
     if view.cluster != ClusterId::default() {
@@ -212,7 +212,7 @@ impl ClusterView {
     }
 
     /// The same view with the status of the nodes that did not reply, if an endpoint of `client` reaches them.
-    pub async fn completed(&self, client: &Client) -> Self {
+    pub async fn ask_through_others(&self, client: &Client) -> Self {
         let (mut view, administrator) = (self.clone(), client.administrator());
         let complete = async |silent: &mut NodeView| {
             if let Some(node) = silent.node
