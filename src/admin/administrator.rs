@@ -22,10 +22,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 const CHECKS_AT_ONCE: usize = 64;
 /// The number of parallel requests for the status of a node through other nodes.
 const FORWARDED_STATUS_REQUESTS: usize = 3;
-/// The timeout of one attempt.
-const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(2);
-/// The timeout of a status request.
-const STATUS_TIMEOUT_MAX: Duration = Duration::from_secs(2);
+/// The timeout of one attempt of an administration or status request.
+pub(crate) const ADMIN_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
 /// Sends one administration or status request to one endpoint.
 pub trait AdminCaller: Send + Sync {
@@ -106,7 +104,7 @@ impl Administrator {
 
     /// Requests the status of all endpoints in parallel. Endpoints that do not reply have an error.
     pub async fn status(&self) -> Vec<(String, Result<NodeStatus, CallError>)> {
-        let timeout = self.timeout.min(STATUS_TIMEOUT_MAX);
+        let timeout = self.timeout.min(ADMIN_TIMEOUT_MAX);
         let request = async |endpoint: &String| (endpoint.clone(), self.caller.status(endpoint, timeout).await);
         join_all(self.endpoints.iter().map(request)).await
     }
@@ -114,7 +112,7 @@ impl Administrator {
     /// Requests the status of `node` through several endpoints in parallel. If there are few, each gets several
     /// requests: it may be a load balancer, and one of its nodes may be cut off.
     pub async fn status_of(&self, node: NodeId) -> Option<NodeStatus> {
-        let (request, timeout) = (AdminRequest::Status(node), self.timeout.min(STATUS_TIMEOUT_MAX));
+        let (request, timeout) = (AdminRequest::Status(node), self.timeout.min(ADMIN_TIMEOUT_MAX));
         let ask = |endpoint: &String| self.caller.administer(endpoint, self.cluster, request.clone(), timeout);
         match select_ok(self.endpoints.iter().cycle().take(FORWARDED_STATUS_REQUESTS).map(ask)).await {
             Ok((AdminReply::Status(status), _)) => Some(*status),
@@ -261,7 +259,7 @@ impl Administrator {
             let endpoint = hinted.take().or_else(|| endpoints.next().cloned());
             let endpoint = endpoint.expect("an administrator has an endpoint");
             let left = self.timeout.saturating_sub(self.passed(started));
-            let (request, timeout) = (request.clone(), left.min(ATTEMPT_TIMEOUT_MAX));
+            let (request, timeout) = (request.clone(), left.min(ADMIN_TIMEOUT_MAX));
             let attempt = self.caller.administer(&endpoint, self.cluster, request, timeout);
             let why = match attempt.await {
                 Ok(reply) if is_enough(&reply) => return Ok(reply),

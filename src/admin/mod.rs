@@ -5,6 +5,7 @@
 mod administrator;
 mod backup;
 
+pub(crate) use administrator::ADMIN_TIMEOUT_MAX;
 pub use administrator::{AdminCaller, Administrator};
 pub use backup::{BackupCursor, BackupHeader, BackupPart, BackupStep};
 

@@ -38,8 +38,6 @@ use crate::types::{AcquisitionId, ClusterId, Owner, Resource};
 
 /// The default timeout of one operation, retries included.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
-/// The timeout of a status request.
-const STATUS_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// Characters that need no quoting in a shell, URL or file name. 20 of 32 give 100 random bits.
 const OWNER_LETTERS: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 const OWNER_LETTERS_COUNT: usize = 20;

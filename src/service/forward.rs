@@ -25,7 +25,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
 use super::unreachable::UnreachableNodes;
 use super::{LockHandle, keep_alive};
-use crate::admin::{AdminReply, AdminRequest, BackupStep};
+use crate::admin::{ADMIN_TIMEOUT_MAX, AdminReply, AdminRequest, BackupStep};
 use crate::client::{CallOptions, Caller};
 use crate::clock::Clock;
 use crate::env::Spawn;
@@ -46,8 +46,8 @@ const OLD_LEADER_GRACE: Duration = Duration::from_millis(200);
 /// How often an attempt checks whether its partition still has a leader. It must poll: without a replica of the
 /// partition, this node gets no notification when the leader is lost.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The timeout of a forwarded administration or status request. Clients wait a little longer.
-const ADMIN_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The timeout of a forwarded administration or status request. It ends before that of the client.
+const ADMIN_TIMEOUT: Duration = ADMIN_TIMEOUT_MAX.saturating_sub(Duration::from_millis(500));
 
 const LOST: RequestError = RequestError::Unknown("the leader has not replied to this node");
 

@@ -7,7 +7,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 
-use super::{Client, STATUS_TIMEOUT_MAX, lock};
+use super::{Client, lock};
+use crate::admin::ADMIN_TIMEOUT_MAX;
 use crate::client::ClientError;
 use crate::client::cluster_choice::{ClusterChoice, Reasons, without_leader};
 use crate::client::retry::{Backoff, count_answers};
@@ -206,5 +207,5 @@ impl Client {
 
 /// The time for one status request of a search. It ends before the search, so that the error can name the reason.
 fn status_timeout(search_timeout: Duration) -> Duration {
-    (search_timeout / 2).min(STATUS_TIMEOUT_MAX)
+    (search_timeout / 2).min(ADMIN_TIMEOUT_MAX)
 }

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use super::{Client, STATUS_TIMEOUT_MAX, lock};
+use super::{Client, lock};
+use crate::admin::ADMIN_TIMEOUT_MAX;
 use crate::client::endpoint::Endpoint;
 use crate::client::refresh::addresses;
 use crate::types::ClusterId;
@@ -14,8 +15,8 @@ impl Client {
         let core = Arc::clone(&self.core);
         let (endpoint, needs_leaders) = (endpoint.clone(), lock(&core.router).has_forwarded_routes());
         let call = match needs_leaders {
-            true => core.env.caller.status(endpoint.as_str(), STATUS_TIMEOUT_MAX),
-            false => core.env.caller.brief_status(endpoint.as_str(), STATUS_TIMEOUT_MAX),
+            true => core.env.caller.status(endpoint.as_str(), ADMIN_TIMEOUT_MAX),
+            false => core.env.caller.brief_status(endpoint.as_str(), ADMIN_TIMEOUT_MAX),
         };
         let look = async move {
             // A failure is ignored: the next update follows after an interval.
