@@ -1,9 +1,9 @@
 //! The log engine `sqlite`: the recent group commits are rows of an `SQLite` database, as users of Kommander know it.
 //!
 //! Each blob is one transaction in the write-ahead log (WAL) of `SQLite`, with one sync; the receipt adds a second one.
-//! `SQLite` copies the WAL to its main file between two writes and not during one. A failed sync is final: nothing is
-//! written after it, not even when the file is closed. `SQLite` opens its files itself, so this engine needs a
-//! directory in the file system. [`super::sqlite_wal`] checks the WAL before `SQLite` reads it.
+//! When the WAL has grown, the next write first copies it to the main file, and its batch waits for that. A failed sync
+//! is final: nothing is written after it, not even when the file is closed. `SQLite` opens its files itself, so this
+//! engine needs a directory in the file system. [`super::sqlite_wal`] checks the WAL before `SQLite` reads it.
 
 use std::ops::Range;
 use std::path::Path;
@@ -51,7 +51,7 @@ struct Writer {
     connection: Connection,
     /// The first row that may still exist.
     stored_from: u64,
-    /// The bytes that were written since the last checkpoint.
+    /// An estimate of the bytes that were written since the last checkpoint.
     wal_bytes: usize,
     /// Whether the WAL was above [`WAL_BYTES_WARNING`] at the last checkpoint.
     was_too_long: bool,
