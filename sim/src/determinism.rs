@@ -90,7 +90,11 @@ fn compare(seed: u64) -> std::io::Result<Result<Same, String>> {
     let folder = std::env::temp_dir();
     let file = |name: &str| folder.join(format!("kapu-sim-{}-{seed}-{name}.jsonl", std::process::id()));
     let (first, second) = (file("first"), file("second"));
-    let ran = trace(seed, &first).and_then(|hash| trace(seed, &second).map(|_| hash));
+    let ran = std::thread::scope(|scope| {
+        let again = scope.spawn(|| trace(seed, &second));
+        let hash = trace(seed, &first);
+        again.join().expect("it only starts a process").and(hash)
+    });
     let compared = ran.and_then(|hash| {
         let difference = first_difference(open(&first)?, open(&second)?);
         Ok(difference.map(|events| Same { events, hash }))
