@@ -319,9 +319,9 @@ pub enum InvalidInput {
     /// The time for which a lock stays closed after a loss is too long.
     #[error("the lock delay is {0} ms; the limit is {max} ms", max = limits::LOCK_DELAY_MS_MAX)]
     LongDelay(u32),
-    /// A request keeps too many holds alive.
-    #[error("the holds to keep alive have {0} bytes; send at most {max} in one request", max = limits::KEPT_ALIVE_BYTES_MAX)]
-    ManyHolds(usize),
+    /// A request keeps no hold alive, or too many.
+    #[error("the holds to keep alive have {0} bytes; send at least one hold, and at most {max} bytes in one request", max = limits::KEPT_ALIVE_BYTES_MAX)]
+    BadHolds(usize),
     /// The owner is a session that is not in the partition of the lock.
     #[error(
         "the owner is a session of another partition; this lock is in partition {0}, so use a session whose name begins with {SESSION_PREFIX}{0}/"

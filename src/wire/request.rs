@@ -102,14 +102,13 @@ impl TryFrom<pb::KeepAliveRequest> for Request {
         let ttl_ms = check_ttl(request.ttl_ms)?;
         let size = |(name, _): &(Resource, _)| limits::kept_alive_bytes(name.as_str());
         match holds.iter().map(size).sum() {
-            0 => Err(InvalidInput::EmptyResource),
-            // The reply could be too large.
-            bytes if bytes > limits::KEPT_ALIVE_BYTES_MAX => Err(InvalidInput::ManyHolds(bytes)),
-            _ => Ok(Self::Command(Command::KeepAlive {
+            // With more, the reply could be too large.
+            1..=limits::KEPT_ALIVE_BYTES_MAX => Ok(Self::Command(Command::KeepAlive {
                 holds,
                 ttl_ms,
                 by: Identity::default(),
             })),
+            bytes => Err(InvalidInput::BadHolds(bytes)),
         }
     }
 }

@@ -202,7 +202,7 @@ fn an_answer_of_a_newer_node_is_no_outcome() {
 
 /// The reply to thousands of holds with short names would be too large for its client.
 #[test]
-fn a_request_that_keeps_too_many_holds_alive_is_refused() {
+fn a_request_that_keeps_no_hold_or_too_many_alive_is_refused() {
     let asks = |count: usize| {
         let hold = pb::HoldReference {
             resource: "a".to_owned(),
@@ -213,7 +213,8 @@ fn a_request_that_keeps_too_many_holds_alive_is_refused() {
     };
     let max = limits::KEPT_ALIVE_BYTES_MAX / (limits::KEPT_ALIVE_COST_BYTES + 1);
     assert!(asks(max).is_ok());
-    assert!(matches!(asks(max + 1), Err(InvalidInput::ManyHolds(_))));
+    assert_eq!(asks(0), Err(InvalidInput::BadHolds(0)));
+    assert!(matches!(asks(max + 1), Err(InvalidInput::BadHolds(_))));
 }
 
 /// A client allocates memory for each partition of a list.
