@@ -211,8 +211,9 @@ it was lost, and with 130 or 143 after Ctrl-C or SIGTERM during the wait.")]
   kapu elect scheduler -- ./scheduler
 
 One of them runs the command, the others wait. If the leader fails, another one takes over
-after --ttl at the latest. When the command ends, `kapu elect` exits with its code, and this
-machine is no longer a candidate. On SIGTERM, the leader resigns when its command has ended.")]
+after --ttl plus --lock-delay at the latest. When the command ends, `kapu elect` exits with
+its code, and this machine is no longer a candidate. A leader that loses its lock stops the
+command, and is a candidate again. On SIGTERM, the leader resigns when its command has ended.")]
     Elect(elect::ElectArgs),
     /// Take a lock if it is free
     #[command(after_help = "Examples:
