@@ -96,9 +96,14 @@ impl Core {
     /// Removes the log entries that no follower needs, if their effects are saved here.
     pub(super) fn compact(&mut self, effects: &mut Effects) {
         let base = self.raft.log().base().index;
-        // A new replica gets the whole log if no entry was removed yet. A snapshot is better: it adapts to a slow link.
-        let needs_first_cut = base == Index(0) && self.machine.bytes() > limits::SNAPSHOT_ROWS_BYTES_MAX;
-        let step = if needs_first_cut || base < self.checkpoints.cut {
+        // Without the first entry, a new replica gets a snapshot and not the whole log. Only a snapshot adapts its pace
+        // to a slow link.
+        let is_whole = base == Index(0) && self.saved.applied.index > base;
+        if is_whole && self.machine.bytes() > limits::SNAPSHOT_ROWS_BYTES_MAX {
+            effects.compact = Some(self.raft.compact(Index(1)));
+            return;
+        }
+        let step = if base < self.checkpoints.cut {
             1
         } else {
             self.keeping.compact_entries
