@@ -118,6 +118,8 @@ pub struct NodeStatus {
     pub state_bytes_max: u64,
     /// Its election timeout, before slow disks extend it. Zero in earlier versions.
     pub election_timeout_ms: u64,
+    /// The size of the rows that it has received in snapshots since its start.
+    pub snapshot_bytes: u64,
 }
 
 impl NodeStatus {

@@ -4,6 +4,7 @@
 //! by the leaders of all partitions and then written to the cluster map. From there the partitions apply it, even if
 //! the command does not run any more.
 
+mod moves;
 mod partitions;
 mod transfer;
 
@@ -24,11 +25,10 @@ use crate::limits;
 use crate::raft::Standing;
 use crate::status::SLOW_DISK_WARNING;
 use crate::types::NodeId;
+use moves::{PROGRESS_EVERY, await_moves};
 use partitions::PartitionList;
 use transfer::{PartitionName, transfer};
 
-/// How often the progress of a removal is checked.
-const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 /// A refused removal is checked again after this time. A restarted node reports that it is ready before its first
 /// reply has reached all leaders.
 const SECOND_CHECK_AFTER: Duration = Duration::from_secs(1);
@@ -51,7 +51,7 @@ the dead one. If the new node has no vote yet, it gets one after that.
 
 The removal is refused if the remaining nodes would have no majority that replies and can
 store entries. Exits with 0 when all partitions have removed the node, with 1 if the removal
-is refused, and with 69 if no replica has moved for the time of --timeout. After a timeout
+is refused, and with 69 if no data has moved for the time of --timeout. After a timeout
 the removal continues; `kapu node keep ID` cancels it.")]
     Remove {
         /// The id of the node
@@ -64,7 +64,7 @@ the removal continues; `kapu node keep ID` cancels it.")]
 The node stays a member, and still answers clients. `kapu node keep ID` gives it replicas again. To remove a node, you \
 need not drain it first.
 
-Exits with 0 when the node has no vote left, with 1 if there are too few other nodes, and with 69 if no replica has \
+Exits with 0 when the node has no vote left, with 1 if there are too few other nodes, and with 69 if no data has \
 moved for the time of --timeout. The draining then continues.")]
     Drain {
         /// The id of the node
@@ -262,44 +262,6 @@ async fn drain(client: &Client, node: NodeId, view: &ClusterView, timeout: Durat
     });
     advice::zones(&view).iter().for_each(note);
     Ok(Exit::Yes)
-}
-
-/// Shows how the replicas of `node` move away, until `done` succeeds, or none has moved for `timeout`.
-async fn await_moves(
-    client: &Client,
-    (node, what): (NodeId, &str),
-    timeout: Duration,
-    done: impl AsyncFn() -> Result<(), AdminError>,
-) -> Result<(), Failure> {
-    let (mut fewest, mut since) = (usize::MAX, SystemClock.now());
-    loop {
-        let error = match done().await {
-            Err(error) if error.is_retryable() => error,
-            result => return Ok(result?),
-        };
-        let view = look(client, timeout).await.ask_through_others(client).await;
-        let moved = view
-            .leaders()
-            .filter(|(_, replica)| Some(replica.partition) != view.system() && !replica.membership.has_vote(node));
-        let left = view.partitions().len() - moved.count();
-        if left < fewest {
-            (fewest, since) = (left, SystemClock.now());
-            note(format_args!("replicas left on node {node}: {left}"));
-        } else if SystemClock.now().saturating_sub(since) >= timeout {
-            let why = client
-                .administrator()
-                .with_timeout(PROGRESS_EVERY)
-                .check_removal(node)
-                .await
-                .err()
-                .unwrap_or(error);
-            let message = format!(
-                "replicas left on node {node}: {left}; {why}. `kapu node list` shows whether the other nodes reply. The {what} \
-                 continues; `kapu node keep {node}` cancels it"
-            );
-            return Err(Failure::new(Exit::Unreachable, advice::with_troubles(message, &view)));
-        }
-    }
 }
 
 impl From<AdminError> for Failure {

@@ -25,6 +25,7 @@ use crate::node::failure::FailureCell;
 use crate::node::mailboxes::Mailboxes;
 use crate::node::roster::NodeRoster;
 use crate::partition::actor::StatusCell;
+use crate::partition::snapshots::SnapshotShared;
 use crate::partition::{DiskWork, Mailbox, Reply, WatchRequest, Watched};
 use crate::status::PartitionStatus;
 use crate::types::{ClusterId, NodeId, PartitionId, Term};
@@ -46,6 +47,7 @@ pub(super) struct Inner {
     pub roster: Arc<NodeRoster>,
     pub directory: Arc<Directory>,
     pub state_writes: Arc<DiskWork>,
+    pub snapshots: SnapshotShared,
     /// The last one is the system partition.
     pub partitions: Vec<PartitionView>,
     pub feed: Feed,

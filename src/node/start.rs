@@ -104,6 +104,7 @@ impl NodeBuilder {
             emptying: tokio::sync::Mutex::default(),
             directory: Arc::clone(&exchange.directory),
             state_writes,
+            snapshots: shared.snapshots.clone(),
             config,
             clock: Arc::clone(&env.clock),
             mailboxes,

@@ -340,6 +340,7 @@ impl NodeHandle {
             clocks_ahead: inbound.clocks_ahead(),
             state_bytes_max: config.state_bytes_max as u64,
             election_timeout_ms: millis(config.election_timeout()),
+            snapshot_bytes: self.0.snapshots.received_bytes(),
         }
     }
 }

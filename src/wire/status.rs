@@ -68,6 +68,7 @@ pub fn encode_status(status: NodeStatus) -> pb::StatusReply {
             .collect(),
         state_bytes_max: status.state_bytes_max,
         election_timeout_ms: status.election_timeout_ms,
+        snapshot_bytes: status.snapshot_bytes,
     }
 }
 
@@ -149,6 +150,7 @@ pub fn decode_status(reply: pb::StatusReply) -> Result<NodeStatus, DecodeError> 
             .collect(),
         state_bytes_max: reply.state_bytes_max,
         election_timeout_ms: reply.election_timeout_ms,
+        snapshot_bytes: reply.snapshot_bytes,
         version: reply.version,
         log_engine: reply.log_engine,
         disk_is_slow: reply.disk_is_slow,

@@ -2135,6 +2135,9 @@ pub struct StatusReply {
     /// The value of --election-timeout; zero in earlier versions.
     #[prost(uint64, tag = "29")]
     pub election_timeout_ms: u64,
+    /// The size of the rows that the node has received in snapshots since its start.
+    #[prost(uint64, tag = "30")]
+    pub snapshot_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Warning {

@@ -1,6 +1,7 @@
 //! The tasks for the snapshots of a partition, started and stopped by the steps of the core.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
@@ -25,6 +26,7 @@ pub struct SnapshotShared {
     bytes_max: usize,
     /// Limits the number of snapshots that the node receives at the same time.
     receiving: Arc<Semaphore>,
+    received_bytes: Arc<AtomicU64>,
 }
 
 impl SnapshotShared {
@@ -35,7 +37,14 @@ impl SnapshotShared {
             new_machine,
             bytes_max,
             receiving: Arc::new(Semaphore::new(limits::SNAPSHOTS_RECEIVED_MAX)),
+            received_bytes: Arc::default(),
         }
+    }
+
+    /// The size of all keys and values that the node has received.
+    #[must_use]
+    pub fn received_bytes(&self) -> u64 {
+        self.received_bytes.load(Ordering::Relaxed)
     }
 }
 
@@ -59,6 +68,12 @@ impl SnapshotTasks {
             Step::Read(wanted) => drop(self.serving.as_ref().map(|serving| serving.try_send(wanted))),
             Step::Receive(at) => self.receive(at, partition, shared, mailbox),
             Step::Stage(rows) => {
+                let bytes = rows
+                    .rows
+                    .iter()
+                    .map(|(key, value)| (key.len() + value.len()) as u64)
+                    .sum();
+                shared.snapshots.received_bytes.fetch_add(bytes, Ordering::Relaxed);
                 if let Some(receiving) = &self.receiving {
                     // An error means that the task has ended and has already reported it.
                     let _ = receiving.send(rows);

@@ -93,6 +93,7 @@ fn status(partitions: u32) -> NodeStatus {
         clocks_ahead: nodes(limits::STATUS_NODES_MAX).map(|node| (node, u64::MAX)).collect(),
         state_bytes_max: u64::MAX,
         election_timeout_ms: u64::MAX,
+        snapshot_bytes: u64::MAX,
         version: "0.1.0".to_owned(),
     }
 }

@@ -100,6 +100,7 @@ proptest! {
         clocks_ahead in prop::collection::vec((any::<u64>().prop_map(NodeId), any::<u64>()), 0..=limits::STATUS_NODES_MAX),
         state_bytes_max: u64,
         election_timeout_ms: u64,
+        snapshot_bytes: u64,
         disk_is_slow: bool,
     ) {
         let (map, system) = map;
@@ -110,7 +111,7 @@ proptest! {
             disk_is_slow,
             cluster: texts.0, cluster_id: map.cluster, predecessors: map.predecessors, findings: Default::default(), waits_for: String::new(), map_revision: map.revision, level: map.level,
             node_id: NodeId(node_id), client_address: texts.1, nodes, partitions, system, clocks_ahead, state_bytes_max,
-            election_timeout_ms,
+            election_timeout_ms, snapshot_bytes,
         };
         prop_assert_eq!(decode_status(encode_status(status.clone())), Ok(status));
     }

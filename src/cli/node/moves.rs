@@ -1,0 +1,114 @@
+//! The wait of `kapu node remove` and `kapu node drain` for the moves of replicas.
+
+use std::time::Duration;
+
+use crate::cli::advice;
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::note;
+use crate::cli::view::look;
+use crate::client::Client;
+use crate::clock::{Clock as _, SystemClock};
+use crate::error::AdminError;
+use crate::types::NodeId;
+
+/// How often the progress is checked.
+pub const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+
+/// The state of the moves at one time.
+#[derive(Clone, Copy)]
+struct Progress {
+    /// The replicas that must still move.
+    left: usize,
+    /// What all nodes have received in snapshots.
+    bytes: u64,
+    at: Duration,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum News {
+    Moved,
+    /// No replica has moved for the timeout, but data has. A large one needs longer.
+    Copying,
+    Stalled,
+}
+
+impl Progress {
+    /// What has happened since the `last` news, if that is worth a message.
+    fn news(self, last: Option<Self>, timeout: Duration) -> Option<News> {
+        match last {
+            Some(last) if self.left >= last.left => {
+                let news = if self.bytes > last.bytes {
+                    News::Copying
+                } else {
+                    News::Stalled
+                };
+                (self.at.saturating_sub(last.at) >= timeout).then_some(news)
+            }
+            _ => Some(News::Moved),
+        }
+    }
+}
+
+/// Shows how the replicas of `node` move away, until `done` succeeds, or no data has moved for `timeout`.
+pub async fn await_moves(
+    client: &Client,
+    (node, what): (NodeId, &str),
+    timeout: Duration,
+    done: impl AsyncFn() -> Result<(), AdminError>,
+) -> Result<(), Failure> {
+    let mut last = None;
+    loop {
+        let error = match done().await {
+            Err(error) if error.is_retryable() => error,
+            result => return Ok(result?),
+        };
+        let view = look(client, timeout).await.ask_through_others(client).await;
+        let moved = view
+            .leaders()
+            .filter(|(_, replica)| Some(replica.partition) != view.system() && !replica.membership.has_vote(node));
+        let now = Progress {
+            left: view.partitions().len() - moved.count(),
+            bytes: view
+                .statuses()
+                .map(|status| status.snapshot_bytes)
+                .fold(0, u64::saturating_add),
+            at: SystemClock.now(),
+        };
+        let left = format!("replicas left on node {node}: {}", now.left);
+        match now.news(last, timeout) {
+            None => continue,
+            Some(News::Moved) => note(left),
+            Some(News::Copying) => note(format_args!("{left}; data is being copied")),
+            Some(News::Stalled) => {
+                let administrator = client.administrator().with_timeout(PROGRESS_EVERY);
+                let why = administrator.check_removal(node).await.err().unwrap_or(error);
+                let message = format!(
+                    "{left}; {why}. `kapu node list` shows whether the other nodes reply. The {what} continues; \
+                     `kapu node keep {node}` cancels it"
+                );
+                return Err(Failure::new(Exit::Unreachable, advice::with_troubles(message, &view)));
+            }
+        }
+        last = Some(now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Symptom: `kapu node remove` gave up after 10 s, while large replicas were being copied.
+    #[test]
+    fn the_wait_ends_only_if_neither_replicas_nor_data_move() {
+        let progress = |left, bytes, seconds| Progress {
+            left,
+            bytes,
+            at: Duration::from_secs(seconds),
+        };
+        let news = |now: Progress| now.news(Some(progress(4, 100, 0)), Duration::from_secs(10));
+        assert_eq!(news(progress(3, 100, 1)), Some(News::Moved));
+        assert_eq!(news(progress(4, 200, 9)), None);
+        assert_eq!(news(progress(4, 200, 10)), Some(News::Copying));
+        assert_eq!(news(progress(4, 100, 10)), Some(News::Stalled));
+    }
+}
