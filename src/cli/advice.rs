@@ -170,25 +170,24 @@ fn low_replication(view: &ClusterView) -> Option<String> {
 /// Names the nodes that reply to this program, but not to another node. Skips those that report the reason themselves.
 pub fn unreached_nodes(view: &ClusterView) -> Option<String> {
     let is_up = |node: &NodeId| view.status(*node).is_some_and(|status| status.trouble().is_none());
-    let of_leaders = view.leaders().map(|(leader, replica)| {
-        let silent = replica.followers.iter().filter(|follower| !follower.is_live);
-        (
-            leader,
-            Vec::from_iter(silent.map(|follower| follower.node).filter(is_up)),
-        )
-    });
-    // Two followers need each other as soon as their leader stops.
-    let of_others = view
-        .statuses()
-        .filter(|status| status.trouble().is_none())
-        .map(|status| {
-            let silent = status.nodes.iter().filter(|info| info.is_unheard);
-            (
-                status.node_id,
-                Vec::from_iter(silent.map(|info| info.node).filter(is_up)),
-            )
-        });
-    let (other, nodes) = of_leaders.chain(of_others).find(|(_, nodes)| !nodes.is_empty())?;
+    let (other, nodes) = view.statuses().find_map(|status| {
+        let led = status
+            .replicas()
+            .filter(|replica| view.leader(replica.partition) == Some(status.node_id));
+        let silent = led
+            .flat_map(|replica| &*replica.followers)
+            .filter(|follower| !follower.is_live);
+        // Two followers need each other as soon as their leader stops.
+        let unheard = status
+            .nodes
+            .iter()
+            .filter(|info| info.is_unheard && status.trouble().is_none());
+        let nodes = silent
+            .map(|follower| follower.node)
+            .chain(unheard.map(|info| info.node));
+        let nodes = BTreeSet::from_iter(nodes.filter(is_up));
+        (!nodes.is_empty()).then_some((status.node_id, nodes))
+    })?;
     Some(format!(
         "node {} runs, but does not reply to node {other}. If it has just started, wait. Otherwise check its peer address in \
          `kapu node list`, the firewalls, and the disks of these nodes",

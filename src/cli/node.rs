@@ -118,12 +118,10 @@ pub async fn run_node(
     timeout: Duration,
     output: Output,
 ) -> Result<Exit, Failure> {
-    let view = see(client, timeout).await?;
+    let (client, view) = see(client, timeout).await?;
     match command {
         NodeCommand::List => {
-            let view = view
-                .ask_through_others(&client_for_replying_nodes(client, &view)?)
-                .await;
+            let view = view.ask_through_others(&client).await;
             check_leaders(&view)?;
             let list = NodeList::of(&view);
             output.print(&list)?;
@@ -131,15 +129,10 @@ pub async fn run_node(
             about_dead.iter().chain(&advice::about_placement(&view)).for_each(note);
             Ok(Exit::Yes)
         }
-        NodeCommand::Remove { id } => remove(client, NodeId(id), &view, timeout).await,
-        NodeCommand::Drain { id } => {
-            drain(&client_for_replying_nodes(client, &view)?, NodeId(id), &view, timeout).await
-        }
+        NodeCommand::Remove { id } => remove(&client, NodeId(id), &view, timeout).await,
+        NodeCommand::Drain { id } => drain(&client, NodeId(id), &view, timeout).await,
         NodeCommand::Keep { id } => {
-            client_for_replying_nodes(client, &view)?
-                .administrator()
-                .keep_node(NodeId(id))
-                .await?;
+            client.administrator().keep_node(NodeId(id)).await?;
             note(match view.members().find(|info| info.node == NodeId(id)) {
                 Some(info) if info.is_leaving => format!("the removal of node {id} is cancelled"),
                 Some(info) if info.is_draining => format!("node {id} gets replicas again"),
@@ -160,18 +153,15 @@ pub async fn run_partition(
     timeout: Duration,
     output: Output,
 ) -> Result<Exit, Failure> {
-    let view = see(client, timeout).await?;
+    let (client, view) = see(client, timeout).await?;
     match command {
         PartitionCommand::List => {
-            let view = view
-                .ask_through_others(&client_for_replying_nodes(client, &view)?)
-                .await;
+            let view = view.ask_through_others(&client).await;
             check_leaders(&view)?;
             output.print(&PartitionList::of(&view))?;
             Ok(Exit::Yes)
         }
         PartitionCommand::Transfer { partition, to } => {
-            let client = client_for_replying_nodes(client, &view)?;
             output.print(&transfer(&client, &view, partition, to.map(NodeId), timeout).await?)?;
             Ok(Exit::Yes)
         }
@@ -179,13 +169,13 @@ pub async fn run_partition(
 }
 
 /// Finds the cluster of the endpoints and requests the status of its nodes. Prints a note for each endpoint that
-/// belongs to another cluster.
-async fn see(client: &Client, timeout: Duration) -> Result<ClusterView, Failure> {
+/// belongs to another cluster. The returned client calls all nodes that have replied.
+async fn see(client: &Client, timeout: Duration) -> Result<(Client, ClusterView), Failure> {
     client.cluster().await?;
     let view = look(client, timeout).await;
     view.foreign.iter().for_each(note);
     view.check_replies()?;
-    Ok(view)
+    Ok((client_for_replying_nodes(client, &view)?, view))
 }
 
 /// Fails if no partition has a leader: only leaders know the members, so the list would be empty.
@@ -205,7 +195,6 @@ fn check_leaders(view: &ClusterView) -> Result<(), Failure> {
 }
 
 async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Duration) -> Result<Exit, Failure> {
-    let client = client_for_replying_nodes(client, view)?;
     let administrator = client.administrator();
     match administrator.check_removal(node).await {
         Err(AdminError::Refused(_)) => {
@@ -214,7 +203,7 @@ async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Dura
         }
         checked => checked?,
     }
-    let view = view.ask_through_others(&client).await;
+    let view = view.ask_through_others(client).await;
     check_memory(&view, node)?;
     let list = NodeList::of(&view);
     administrator.begin_removal(node).await?;
@@ -224,7 +213,7 @@ async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Dura
         ));
     }
     let brief = administrator.with_timeout(PROGRESS_EVERY);
-    await_moves(&client, (node, "removal"), timeout, async || {
+    await_moves(client, (node, "removal"), timeout, async || {
         brief.await_removal(node).await
     })
     .await?;
@@ -232,7 +221,7 @@ async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Dura
         "all partitions have removed node {node}; disable its service before you delete its data directory"
     ));
     // A node may have died during the removal.
-    let view = look(&client, PROGRESS_EVERY).await.ask_through_others(&client).await;
+    let view = look(client, PROGRESS_EVERY).await.ask_through_others(client).await;
     advice::few_voters(&view)
         .or_else(|| advice::zones(&view))
         .or_else(|| advice::few_nodes(&view))

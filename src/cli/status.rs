@@ -46,9 +46,8 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
     view.check_replies()?;
     // An address that belongs to another cluster is a fault, even if the node can be reached in another way.
     if view.foreign.is_empty() {
-        view = view
-            .ask_through_others(&client_for_replying_nodes(client, &view)?)
-            .await;
+        let client = client_for_replying_nodes(client, &view)?;
+        view = view.ask_through_others(&client).await;
     }
     let mut page = Page::of(&view);
     page.shows_all = args.replicas;
