@@ -51,7 +51,7 @@ the dead one. If the new node has no vote yet, it gets one after that.
 
 The removal is refused if the remaining nodes would have no majority that replies and can
 store entries. Exits with 0 when all partitions have removed the node, with 1 if the removal
-is refused, and with 69 if no data has moved for the time of --timeout. After a timeout
+is refused, and with 69 if it sees no progress for the time of --timeout. After a timeout
 the removal continues; `kapu node keep ID` cancels it.")]
     Remove {
         /// The id of the node
@@ -64,8 +64,8 @@ the removal continues; `kapu node keep ID` cancels it.")]
 The node stays a member, and still answers clients. `kapu node keep ID` gives it replicas again. To remove a node, you \
 need not drain it first.
 
-Exits with 0 when the node has no vote left, with 1 if there are too few other nodes, and with 69 if no data has \
-moved for the time of --timeout. The draining then continues.")]
+Exits with 0 when the node has no vote left, with 1 if there are too few other nodes, and with 69 if it sees no \
+progress for the time of --timeout. The draining then continues.")]
     Drain {
         /// The id of the node
         #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]

@@ -1,5 +1,6 @@
 //! The wait of `kapu node remove` and `kapu node drain` for the moves of replicas.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::cli::advice;
@@ -15,12 +16,11 @@ use crate::types::NodeId;
 pub const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 /// The state of the moves at one time.
-#[derive(Clone, Copy)]
 struct Progress {
     /// The replicas that must still move.
     left: usize,
-    /// What all nodes have received in snapshots.
-    bytes: u64,
+    /// What each node that replies has received in snapshots. A sum would fall when a node stops.
+    bytes: BTreeMap<NodeId, u64>,
     at: Duration,
 }
 
@@ -34,14 +34,14 @@ enum News {
 
 impl Progress {
     /// What has happened since the `last` news, if that is worth a message.
-    fn news(self, last: Option<Self>, timeout: Duration) -> Option<News> {
+    fn news(&self, last: Option<&Self>, timeout: Duration) -> Option<News> {
         match last {
             Some(last) if self.left >= last.left => {
-                let news = if self.bytes > last.bytes {
-                    News::Copying
-                } else {
-                    News::Stalled
-                };
+                let is_copying = last
+                    .bytes
+                    .iter()
+                    .any(|(node, bytes)| self.bytes.get(node) > Some(bytes));
+                let news = if is_copying { News::Copying } else { News::Stalled };
                 (self.at.saturating_sub(last.at) >= timeout).then_some(news)
             }
             _ => Some(News::Moved),
@@ -49,7 +49,7 @@ impl Progress {
     }
 }
 
-/// Shows how the replicas of `node` move away, until `done` succeeds, or no data has moved for `timeout`.
+/// Shows how the replicas of `node` move away, until `done` succeeds, or nothing has advanced for `timeout`.
 pub async fn await_moves(
     client: &Client,
     (node, what): (NodeId, &str),
@@ -70,12 +70,12 @@ pub async fn await_moves(
             left: view.partitions().len() - moved.count(),
             bytes: view
                 .statuses()
-                .map(|status| status.snapshot_bytes)
-                .fold(0, u64::saturating_add),
+                .map(|status| (status.node_id, status.snapshot_bytes))
+                .collect(),
             at: SystemClock.now(),
         };
         let left = format!("replicas left on node {node}: {}", now.left);
-        match now.news(last, timeout) {
+        match now.news(last.as_ref(), timeout) {
             None => continue,
             Some(News::Moved) => note(left),
             Some(News::Copying) => note(format_args!("{left}; data is being copied")),
@@ -100,15 +100,15 @@ mod tests {
     /// Symptom: `kapu node remove` gave up after 10 s, while large replicas were being copied.
     #[test]
     fn the_wait_ends_only_if_neither_replicas_nor_data_move() {
-        let progress = |left, bytes, seconds| Progress {
+        let progress = |left, bytes: &[u64], seconds| Progress {
             left,
-            bytes,
+            bytes: (1..).map(NodeId).zip(bytes.iter().copied()).collect(),
             at: Duration::from_secs(seconds),
         };
-        let news = |now: Progress| now.news(Some(progress(4, 100, 0)), Duration::from_secs(10));
-        assert_eq!(news(progress(3, 100, 1)), Some(News::Moved));
-        assert_eq!(news(progress(4, 200, 9)), None);
-        assert_eq!(news(progress(4, 200, 10)), Some(News::Copying));
-        assert_eq!(news(progress(4, 100, 10)), Some(News::Stalled));
+        let news = |now: Progress| now.news(Some(&progress(4, &[100, 900], 0)), Duration::from_secs(10));
+        assert_eq!(news(progress(3, &[100, 900], 1)), Some(News::Moved));
+        assert_eq!(news(progress(4, &[200, 900], 9)), None);
+        assert_eq!(news(progress(4, &[200], 10)), Some(News::Copying), "node 2 has stopped");
+        assert_eq!(news(progress(4, &[100, 900], 10)), Some(News::Stalled));
     }
 }
