@@ -199,8 +199,10 @@ pub const ROW_VALUE_BYTES_MAX: usize = 256 * 1024;
 pub const SNAPSHOT_ROWS_BYTES_MAX: usize = 128 * 1024;
 /// The smallest size that a receiver asks for. It begins with this size, and adds it after each message in time.
 pub const SNAPSHOT_ROWS_BYTES_STEP: usize = 8 * 1024;
-/// If rows arrive after this number of ticks or later, the size is halved. It is 40 % of an election timeout.
-pub const SNAPSHOT_LATE_TICKS: u32 = 8;
+/// If rows need this number of ticks more than the shortest round trip, the size is halved.
+pub const SNAPSHOT_LATE_TICKS: u32 = 6;
+/// The most that counts as the shortest round trip: other transfers may have filled the link from the beginning.
+pub const SNAPSHOT_ROUND_TRIP_TICKS_MAX: u32 = 10;
 /// The maximum number of snapshot messages that a replica requests between two ticks. This limits the network bandwidth
 /// of a transfer.
 pub const SNAPSHOT_MESSAGES_PER_TICK_MAX: u32 = 16;

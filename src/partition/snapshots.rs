@@ -91,6 +91,8 @@ struct Incoming {
     ask_again_ticks: u32,
     /// The size of the rows that the next request asks for.
     bytes_max: usize,
+    /// The shortest time from a request to its rows. Only time beyond it shows that the link is full.
+    round_trip_ticks: u32,
     requests_this_tick: u32,
 }
 
@@ -196,6 +198,7 @@ impl Snapshots {
             silent_ticks: 0,
             ask_again_ticks: limits::SNAPSHOT_ASK_AGAIN_TICKS,
             bytes_max: limits::SNAPSHOT_ROWS_BYTES_STEP,
+            round_trip_ticks: limits::SNAPSHOT_ROUND_TRIP_TICKS_MAX,
             requests_this_tick: 0,
         });
         self.steps.push(Step::Receive(at));
@@ -358,7 +361,8 @@ impl Snapshots {
 impl Incoming {
     /// Chooses the next size when rows arrive. As in TCP, it grows slowly and falls fast, so transfers share a link.
     fn adapt_size(&mut self) {
-        let bytes = match self.silent_ticks < limits::SNAPSHOT_LATE_TICKS {
+        self.round_trip_ticks = self.round_trip_ticks.min(self.silent_ticks);
+        let bytes = match self.silent_ticks - self.round_trip_ticks < limits::SNAPSHOT_LATE_TICKS {
             true => self.bytes_max + limits::SNAPSHOT_ROWS_BYTES_STEP,
             false => self.bytes_max / 2,
         };

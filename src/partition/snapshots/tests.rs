@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
+use crate::config::ELECTION_TICKS;
 use crate::machine::{Answer, Outbox, RestoreError, Row, Ticket};
 use crate::types::{Index, LogTime, Term};
 
@@ -178,8 +179,14 @@ fn the_size_of_the_messages_follows_the_link() {
     let slow = sizes_on_link(|bytes| bytes / BYTES_PER_TICK);
     let ticks = slow[10..].iter().map(|bytes| bytes / BYTES_PER_TICK);
     assert_eq!((ticks.clone().min(), ticks.max()), (Some(4), Some(8)));
-    assert_eq!(sizes_on_link(|_| 5)[15..], [limits::SNAPSHOT_ROWS_BYTES_MAX; 85]);
-    assert_eq!(sizes_on_link(|_| 25), [limits::SNAPSHOT_ROWS_BYTES_STEP; 100]);
+    let full = sizes_on_link(|_| ELECTION_TICKS as usize);
+    assert_eq!(full, [limits::SNAPSHOT_ROWS_BYTES_STEP; 100]);
+}
+
+/// Symptom: with a round trip of 180 ms, a drain took 67 s in place of 6 s.
+#[test]
+fn a_long_round_trip_does_not_make_the_messages_small() {
+    assert_eq!(sizes_on_link(|_| 15)[15..], [limits::SNAPSHOT_ROWS_BYTES_MAX; 85]);
 }
 
 #[test]
