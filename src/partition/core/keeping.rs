@@ -99,7 +99,7 @@ impl Core {
         // Without the first entry, a new replica gets a snapshot and not the whole log. Only a snapshot adapts its pace
         // to a slow link.
         let is_whole = base == Index(0) && self.saved.applied.index > base;
-        if is_whole && self.machine.bytes() > limits::SNAPSHOT_ROWS_BYTES_MAX {
+        if is_whole && self.raft.log().surplus(u64::MAX, limits::WHOLE_LOG_BYTES_MAX) > base {
             effects.compact = Some(self.raft.compact(Index(1)));
             return;
         }
