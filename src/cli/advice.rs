@@ -171,11 +171,9 @@ fn low_replication(view: &ClusterView) -> Option<String> {
 pub fn unreached_nodes(view: &ClusterView) -> Option<String> {
     let is_up = |node: &NodeId| view.status(*node).is_some_and(|status| status.trouble().is_none());
     let (other, nodes) = view.statuses().find_map(|status| {
-        let led = status
-            .replicas()
-            .filter(|replica| view.leader(replica.partition) == Some(status.node_id));
+        let led = view.leaders().filter(|(leader, _)| *leader == status.node_id);
         let silent = led
-            .flat_map(|replica| &*replica.followers)
+            .flat_map(|(_, replica)| &*replica.followers)
             .filter(|follower| !follower.is_live);
         // Two followers need each other as soon as their leader stops.
         let unheard = status
