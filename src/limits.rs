@@ -197,11 +197,11 @@ pub const ROW_KEY_BYTES_MAX: usize = 4 * 1024;
 pub const ROW_VALUE_BYTES_MAX: usize = 256 * 1024;
 /// The maximum size of the keys and values in one message of a snapshot. A message has at least one row.
 pub const SNAPSHOT_ROWS_BYTES_MAX: usize = 128 * 1024;
-/// The smallest size that a receiver asks for. It begins with this size, and adds it after each message in time.
+/// The first and smallest size that a receiver asks for. Each message that is not late raises the size by this step.
 pub const SNAPSHOT_ROWS_BYTES_STEP: usize = 8 * 1024;
-/// If rows need this number of ticks more than the shortest round trip, the size is halved.
+/// A message is late if it needs this number of ticks more than the shortest round trip. The size is then halved.
 pub const SNAPSHOT_LATE_TICKS: u32 = 6;
-/// The most that counts as the shortest round trip: other transfers may have filled the link from the beginning.
+/// The upper limit for that shortest round trip. A longer one may only show that other transfers fill the link.
 pub const SNAPSHOT_ROUND_TRIP_TICKS_MAX: u32 = 10;
 /// The maximum size of a log that a new replica gets as entries. Above it, the replica gets a snapshot.
 pub const WHOLE_LOG_BYTES_MAX: u64 = 32 * 1024;

@@ -141,7 +141,7 @@ pub trait Blobs: Debug + Send + Sync {
     /// # Panics
     /// If `seq` does not follow the last blob, or if there is no room.
     fn append(&self, seq: u64, blob: &[u8]) -> Result<(), StorageError>;
-    /// Reads the blob `seq`; `None` if it was never written. For a removed blob, an engine may return either.
+    /// Reads the blob `seq`; `None` if it was never written. A removed blob may still be returned.
     ///
     /// # Errors
     /// As [`Blobs::start`], also if the blob was removed during the call.

@@ -93,11 +93,11 @@ impl Core {
         for_silent.min(for_live).min(for_snapshot)
     }
 
-    /// Removes the log entries that no follower needs, if their effects are saved here.
+    /// Removes the log entries that no follower needs, and the first one of a large log. Their effects must be saved.
     pub(super) fn compact(&mut self, effects: &mut Effects) {
         let base = self.raft.log().base().index;
-        // Without the first entry, a new replica gets a snapshot and not the whole log. Only a snapshot adapts its pace
-        // to a slow link.
+        // After the first entry is removed, a new replica gets a snapshot and not the whole log. Only a snapshot adapts
+        // its pace to a slow link.
         let is_whole = base == Index(0) && self.saved.applied.index > base;
         if is_whole && self.raft.log().surplus(u64::MAX, limits::WHOLE_LOG_BYTES_MAX) > base {
             effects.compact = Some(self.raft.compact(Index(1)));
