@@ -50,9 +50,11 @@ To replace a dead node, start a new one with
 the dead one. If the new node has no vote yet, it gets one after that.
 
 The removal is refused if the remaining nodes would have no majority that replies and can
-store entries. Exits with 0 when all partitions have removed the node, with 1 if the removal
-is refused, and with 69 if it sees no progress for the time of --timeout. After a timeout
-the removal continues; `kapu node keep ID` cancels it.")]
+store entries. It waits if the only node that can take the replicas fails meanwhile.
+
+Exits with 0 when all partitions have removed the node, with 1 if the removal is refused, and
+with 69 if it sees no progress for the time of --timeout. After a timeout the removal
+continues: leave the node running. `kapu node keep ID` cancels the removal.")]
     Remove {
         /// The id of the node
         #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]

@@ -91,6 +91,8 @@ struct Planner<'a> {
     /// The nodes that can get replicas, the least loaded first.
     targets: Vec<NodeId>,
     moving: usize,
+    /// See [`ClusterMap::removals_wait_for`].
+    removals_wait: bool,
 }
 
 struct Node {
@@ -145,6 +147,7 @@ impl<'a> Planner<'a> {
             targets: nodes.keys().copied().filter(|node| nodes[node].is_target()).collect(),
             nodes,
             moving: 0,
+            removals_wait: !map.removals_wait_for(health).is_empty(),
         };
         for (partition, placement) in map.each_placement() {
             planner.count(partition, &placement.voters, u64::saturating_add);
@@ -233,7 +236,9 @@ impl<'a> Planner<'a> {
                     return Some(replaced(voters, old, Some(new)));
                 }
                 Some(_) => return None,
-                None if blocks_drain || blocks_removal && voters.len() > 1 => return Some(replaced(voters, old, None)),
+                None if blocks_drain || blocks_removal && voters.len() > 1 && !self.removals_wait => {
+                    return Some(replaced(voters, old, None));
+                }
                 None => {}
             }
         }

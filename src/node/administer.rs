@@ -6,7 +6,6 @@ use tokio::sync::oneshot;
 use crate::admin::{AdminReply, AdminRequest, Admission, BackupCursor, BackupStep, RemovalStep};
 use crate::config::{NodeConfig, is_local};
 use crate::error::{AdminError, PartitionError};
-use crate::limits::TOLERANT_VOTERS_MIN;
 use crate::map::{ClusterMap, MapCommand, MapNode, MapOutcome, MapRefusal};
 use crate::network::Roster as _;
 use crate::node::NodeHandle;
@@ -79,9 +78,7 @@ impl NodeHandle {
     async fn begin_removal(&self, node: NodeId) -> Result<AdminReply, AdminError> {
         let _alone = self.0.emptying.lock().await;
         let map = self.read_map().await?;
-        // An operator may want fewer nodes than replicas, but not a cluster that the next failure stops.
-        let needed = map.replication.min(TOLERANT_VOTERS_MIN);
-        check_live_nodes(&map, node, needed, &self.0.directory)?;
+        check_live_nodes(&map, node, map.voters_kept(), &self.0.directory)?;
         self.command(MapCommand::Remove { id: node }).await
     }
 
@@ -124,7 +121,10 @@ impl NodeHandle {
     async fn watch_removal(&self, node: NodeId) -> Result<AdminReply, AdminError> {
         let map = self.read_map().await?;
         if map.leaving.contains_key(&node) {
-            Ok(AdminReply::Begun)
+            match &map.removals_wait_for(|id| self.0.directory.health(id))[..] {
+                [] => Ok(AdminReply::Begun),
+                missing => Err(AdminError::NotNow(lacks_targets(node, map.voters_kept(), missing))),
+            }
         } else if map.nodes.contains_key(&node) {
             Err(AdminError::Refused(format!("the removal of node {node} was cancelled")))
         } else if map.has_forgotten(node) && !self.0.roster.was_removed(node) {
@@ -195,20 +195,22 @@ impl NodeHandle {
 /// Refuses to drain or remove a live `node` if `needed` other nodes exist, but fewer of them reply. The map cannot
 /// check this.
 fn check_live_nodes(map: &ClusterMap, node: NodeId, needed: usize, directory: &Directory) -> Result<(), AdminError> {
-    let others = map.nodes.keys().filter(|id| **id != node && map.takes_replicas(**id));
-    let (live, dead): (Vec<NodeId>, Vec<_>) = others.partition(|id| directory.is_live(**id));
-    let needs_dead = live.len() < needed && live.len() + dead.len() >= needed;
-    if !(needs_dead && map.takes_replicas(node) && directory.is_live(node)) {
+    let missing = map.missing_targets(node, needed, |id| directory.health(id));
+    if missing.is_empty() || !map.takes_replicas(node) || !directory.is_live(node) {
         return Ok(());
     }
-    if let Some(new) = dead.iter().find(|id| directory.is_new(**id)) {
+    if let Some(new) = missing.iter().find(|id| directory.is_new(**id)) {
         return Err(AdminError::NotNow(format!("node {new} has not sent a heartbeat yet")));
     }
-    Err(AdminError::Refused(format!(
+    Err(AdminError::Refused(lacks_targets(node, needed, &missing)))
+}
+
+fn lacks_targets(node: NodeId, needed: usize, missing: &[NodeId]) -> String {
+    format!(
         "the replicas of node {node} need {needed} other nodes, but node {} is down or stopping, has a hung disk, or cannot receive. \
          Start or repair the missing nodes, or remove them first",
-        list_nodes(&dead)
-    )))
+        list_nodes(missing)
+    )
 }
 
 /// Why a node on another machine cannot be added: it, or the clients that it refers to this node, could not connect to

@@ -5,7 +5,9 @@ import re
 import shutil
 import subprocess
 
+import grpc
 import pytest
+from kapu.v1 import cluster_pb2, cluster_pb2_grpc
 
 from nodes import LONG_MS, PARTITIONS, TIMEOUT, Cluster, environment, free_address, kapu, poll
 
@@ -20,6 +22,33 @@ def test_two_removals_at_once_do_not_count_on_each_other(tmp_path):
         command = [os.environ["KAPU_BINARY"], *endpoints, "--timeout", "50s", "node", "remove"]
         removals = [subprocess.Popen([*command, node], env=environment()) for node in "12"]
         assert sorted(removal.wait(TIMEOUT) for removal in removals) == [0, 1]
+
+
+def test_a_removal_waits_for_a_target_that_has_just_failed(tmp_path):
+    """Symptom: the removed node gave up its vote, and the next failure stopped all locks."""
+
+    def begin_while_the_target_hangs():
+        """This is refused if the leader notices the hang first."""
+        target.hang()
+        try:
+            return stub.RemoveNode(cluster_pb2.RemoveNodeRequest(node_id=3, step="STEP_BEGIN"), timeout=TIMEOUT)
+        except grpc.RpcError:
+            cluster.heal()
+            return None
+
+    with Cluster(tmp_path, [], [], [], partitions=1) as cluster, cluster.nodes[1].channel() as channel:
+        first, second, _ = cluster.nodes
+        target, stub = cluster.add_node("--priority", 0), cluster_pb2_grpc.ClusterServiceStub(channel)
+        poll(begin_while_the_target_hangs)
+        target.kill()
+        remove = ["node", "remove", 3, "--endpoints", second.address]
+        poll(lambda: "but node 4 is down" in kapu(*remove, "--timeout=1s", code=69))
+
+        first.kill()
+        assert second.post("/v1/lock", resource="a", owner="a", ttl_ms=LONG_MS).ok
+        first.start()
+        target.start()
+        assert cluster.nodes[2].process.wait(TIMEOUT) == 0
 
 
 def restart_with_replication(cluster, replication):

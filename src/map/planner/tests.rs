@@ -181,21 +181,57 @@ fn moves_to_an_impaired_node_continue_but_none_begins() {
     }
 }
 
-/// Symptom: the target of a removal was impaired for a moment. The removed node gave up its votes at once, and the
-/// next failure stopped all partitions.
-#[test]
-fn a_removal_keeps_three_voters_while_its_target_is_impaired() {
+/// Node 3 of four is being removed, and node 4, which should get its replicas, is down.
+fn removal_without_target(has_begun: bool, health: Health) -> Cluster {
     let mut cluster = Cluster::new("aaa", 12);
     cluster.add("a");
     cluster.map.apply(&MapCommand::Remove { id: NodeId(3) });
-    cluster.run(false);
-    cluster.health.insert(4, Health::Impaired);
-    cluster.run(false);
-    assert!(
-        cluster.map.placements[..12]
-            .iter()
-            .all(|placement| placement.voters.len() == 3)
-    );
+    if has_begun {
+        cluster.run(false);
+    }
+    cluster.health.insert(4, health);
+    cluster.settle();
+    cluster
+}
+
+/// Symptom: the target of a removal was down. The removed node gave up its votes at once, and the next failure stopped
+/// all partitions.
+#[test]
+fn a_live_node_keeps_its_votes_until_the_target_of_its_removal_is_back() {
+    for has_begun in [false, true] {
+        for health in [Health::Impaired, Health::Silent, Health::Lost] {
+            let mut cluster = removal_without_target(has_begun, health);
+            assert_eq!(cluster.replicas()[2], 12, "{has_begun}, {health:?}");
+            cluster.health.clear();
+            cluster.settle();
+            assert_eq!(cluster.replicas(), [12, 12, 0, 12]);
+        }
+    }
+}
+
+#[test]
+fn a_removal_without_a_target_continues_when_the_operator_adds_a_node_or_removes_the_target() {
+    for has_begun in [false, true] {
+        let mut cluster = removal_without_target(has_begun, Health::Silent);
+        cluster.add("a");
+        cluster.settle();
+        assert_eq!(cluster.replicas(), [12, 12, 0, 0, 12]);
+        let mut cluster = removal_without_target(has_begun, Health::Silent);
+        cluster.map.apply(&MapCommand::Remove { id: NodeId(4) });
+        cluster.settle();
+        assert_eq!(cluster.replicas(), [12, 12, 0, 0]);
+    }
+}
+
+/// Its votes do not help.
+#[test]
+fn the_removal_of_a_dead_node_waits_for_no_target() {
+    for has_begun in [false, true] {
+        let mut cluster = removal_without_target(has_begun, Health::Silent);
+        cluster.health.insert(3, Health::Silent);
+        cluster.settle();
+        assert_eq!(cluster.replicas(), [12, 12, 0, 0]);
+    }
 }
 
 #[test]
