@@ -10,6 +10,7 @@ import time
 from pathlib import Path
 
 import grpc
+import pytest
 import requests
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -23,6 +24,8 @@ LONG_MS = 600_000
 WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 OWN_PORTS = range(12000 + WORKER, 20000, int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", 1)))
 PORTS = itertools.cycle(random.sample(OWN_PORTS, len(OWN_PORTS)))
+
+needs_strace = pytest.mark.skipif(os.system("strace true 2>/dev/null") != 0, reason="needs strace")
 
 
 def poll(read, accept=bool):

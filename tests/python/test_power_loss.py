@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from nodes import TIMEOUT, environment
+from nodes import TIMEOUT, environment, needs_strace
 
-pytestmark = pytest.mark.skipif(os.system("strace true 2>/dev/null") != 0, reason="needs strace")
+pytestmark = needs_strace
 
 
 def trace(folder, command):

@@ -1,21 +1,28 @@
-"""A node with the log engine sqlite, whose database another program opens."""
+"""A node with the log engine sqlite, whose disk fails, or whose database another program opens."""
 
 import contextlib
+import itertools
+import os
 import sqlite3
+import subprocess
 
 import pytest
 
-from nodes import LONG_MS, TIMEOUT, Cluster, kapu, poll
+from nodes import LONG_MS, TIMEOUT, Cluster, environment, free_address, kapu, needs_strace, poll
 
 WARNING = "another program reads the database"
 WAL_BYTES_WITH_WARNING = 128 << 20
 
 
-@pytest.fixture
-def node(tmp_path):
+@pytest.fixture(autouse=True)
+def needs_sqlite():
     # This start always fails, because the directory cannot be created.
     if "has no SQLite" in kapu("serve", "--log-engine=sqlite", "--data-dir=/dev/null/none", code=None):
         pytest.skip("it needs a kapu with the feature sqlite")
+
+
+@pytest.fixture
+def node(tmp_path):
     with Cluster(tmp_path, ["--log-engine", "sqlite"], partitions=1) as cluster:
         yield cluster.nodes[0]
 
@@ -55,3 +62,25 @@ def test_a_node_does_not_start_while_a_reader_blocks_its_checkpoint(node, reader
     node.start()
     poll(node.is_ready)
     assert node.holder(name)["owner"] == "a"
+
+
+@needs_strace
+@pytest.mark.parametrize("call", ["fsync", "pread64"])
+def test_a_disk_error_ends_the_first_start_and_the_second_one_works(tmp_path, call):
+    """Symptoms: a failed sync of the new database was ignored. A failed read was reported as a lost log.redb."""
+
+    def start(data, *wrapper):
+        """The node stops as soon as it has started, because its stdin is closed."""
+        command = [*wrapper, os.environ["KAPU_BINARY"], "serve", "--log-engine=sqlite", "--partitions=1"]
+        command += ["--data-dir", data, "--listen", free_address(), "--exit-with-parent"]
+        return subprocess.run(command, env=environment(), input="", capture_output=True, text=True, timeout=TIMEOUT)
+
+    for number in itertools.count(1):
+        data, calls = tmp_path / str(number), tmp_path / f"{number}.calls"
+        files = ["-P", data / "blobs.sqlite", "-P", data / "blobs.sqlite-journal"]
+        first = start(data, "strace", "-o", calls, *files, "-e", f"inject={call}:error=EIO:when={number}")
+        if "INJECTED" not in calls.read_text():
+            break
+        assert (first.returncode, "check whether the disk" in first.stderr) == (1, True), (number, first.stderr)
+        assert start(data).returncode == 0
+    assert number > 3, first.stderr

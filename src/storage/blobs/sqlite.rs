@@ -74,7 +74,8 @@ impl SqliteBlobs {
         let has_wal = NamedFile::open(disk, WAL_FILE)?.len()? > 0;
         // SQLite would create a new database with a new WAL. That WAL would damage the right file when it is put back.
         let is_missing = |error: std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
-        if (has_wal || !is_new) && path.metadata().map_or_else(is_missing, |file| file.len() == 0) {
+        let is_empty = path.metadata().map_or_else(is_missing, |file| file.len() == 0);
+        if is_empty && (has_wal || !is_new) {
             let reason = "it is missing or empty, but it was written before".to_owned();
             return Err(StorageError::Corrupt { file, reason });
         }
@@ -82,7 +83,11 @@ impl SqliteBlobs {
             writer.execute_batch(SCHEMA)?;
             Ok((scan(&writer, first)?, writer, connect(&path)?))
         });
-        let (found, writer, reader) = opened.map_err(|error| from_sqlite(&file, &error))?;
+        let (found, writer, reader) = opened.map_err(|error| match from_sqlite(&file, &error) {
+            // A database that was created just now has no old damage.
+            StorageError::Corrupt { file, .. } if is_empty => disk_failure(file, &error),
+            error => error,
+        })?;
         let Found { start, stored, seqs } = found;
         let (owner, last_epoch) = start.unwrap_or_else(|| (storage_id.to_string(), 0));
         if owner != storage_id.to_string() {
@@ -260,10 +265,7 @@ fn from_sqlite(file: &str, error: &rusqlite::Error) -> StorageError {
             );
             StorageError::Corrupt { file, reason }
         }
-        Some(ErrorCode::SystemIoFailure) => {
-            let reason = format!("{reason}; check whether the disk is full or broken");
-            StorageError::Io { file, reason }
-        }
+        Some(ErrorCode::SystemIoFailure) => disk_failure(file, error),
         // The other program is not kapu: a second node fails earlier, at the lock of `log.redb`.
         Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => {
             let reason = format!("{reason}; end the other program that has opened it, for example sqlite3");
@@ -271,4 +273,9 @@ fn from_sqlite(file: &str, error: &rusqlite::Error) -> StorageError {
         }
         _ => StorageError::Io { file, reason },
     }
+}
+
+fn disk_failure(file: String, error: &rusqlite::Error) -> StorageError {
+    let reason = format!("{error}; check whether the disk is full or broken");
+    StorageError::Io { file, reason }
 }
