@@ -109,3 +109,21 @@ async fn a_node_that_the_others_cannot_do_without_is_not_removed() {
     cluster.administrator().remove_node(NodeId(3)).await.unwrap();
     cluster.close().await;
 }
+
+/// `kapu status --check` finds a cut between two followers only in this way.
+#[tokio::test]
+async fn each_node_reports_the_peers_that_it_does_not_hear() {
+    let mut cluster = Cluster::start(3).await;
+    let all_report = |cluster: &Cluster, expected: &[u64]| {
+        cluster.handles().iter().all(|node| {
+            let unheard = node.status().nodes.into_iter().filter(|info| info.is_unheard);
+            Vec::from_iter(unheard.map(|info| info.node.0)) == expected
+        })
+    };
+    cluster.leader().await;
+    cluster.stop(3).await;
+    eventually(|| all_report(&cluster, &[3])).await;
+    cluster.run(cluster.builder(3)).await;
+    eventually(|| all_report(&cluster, &[])).await;
+    cluster.close().await;
+}

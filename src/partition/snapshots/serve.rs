@@ -61,3 +61,43 @@ fn read(snapshot: &dyn StateSnapshot, after: Bytes, bytes_max: usize) -> Result<
     rows.checksum = rows.computed_checksum();
     Ok(rows)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::partition::mailbox::{Letter, Queues};
+    use crate::storage::StateMark;
+
+    /// Has as many rows as the reader allows bytes.
+    struct Endless(StateMark);
+
+    impl StateSnapshot for Endless {
+        fn mark(&self) -> &StateMark {
+            &self.0
+        }
+
+        fn rows(&self, _: Option<&[u8]>, bytes_max: usize) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
+            Ok(vec![(Bytes::from_static(b"k"), Bytes::new()); bytes_max])
+        }
+    }
+
+    /// A follower behind a slow link requests few rows, so that heartbeats do not wait for them.
+    #[tokio::test]
+    async fn the_lower_of_the_limits_of_follower_and_leader_counts() {
+        for (bytes_max, expected) in [(3, 3), (usize::MAX, 10)] {
+            let mut queues = Queues::new(1, 1);
+            let (sender, wanted) = mpsc::channel(1);
+            let (to, after) = (NodeId(2), Bytes::new());
+            sender.send(Wanted { to, after, bytes_max }).await.unwrap();
+            drop(sender);
+            let snapshot = Box::new(Endless(StateMark::default()));
+            run(snapshot, wanted, queues.mailboxes.remove(0), 10).await.unwrap();
+            let mut letters = Vec::new();
+            queues.inboxes[0].take(&mut letters, 2).await;
+            let Some(Letter::Event(_, Event::SnapshotRead { rows, .. })) = letters.pop() else {
+                panic!("no rows were read");
+            };
+            assert_eq!(rows.rows.len(), expected);
+        }
+    }
+}
