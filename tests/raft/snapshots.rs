@@ -6,7 +6,7 @@
 //! its state and compacts its log even if other nodes still need the entries, so a node that was off for long needs a
 //! snapshot.
 
-use kapu::types::NodeId;
+use kapu::types::{Index, NodeId};
 
 use crate::lab::{ELECTION_TICKS, Lab};
 
@@ -114,6 +114,24 @@ fn when_follower_falls_too_far_behind_then_it_installs_snapshot() {
     let last = lab.agree();
     assert!(lab.has_applied(slow, &last));
     assert_eq!(lab.cluster.counts().snapshots, 1, "one is enough");
+}
+
+/// Symptom: before its snapshots, a new node got a full append for each partition. These filled its slow link, and it
+/// could not use them.
+#[test]
+fn a_follower_that_needs_a_snapshot_gets_no_old_entries() {
+    const LARGE: usize = 100_000;
+    let mut lab = Lab::new(3);
+    let (leader, payload) = (lab.leader(), lab.payload(LARGE));
+    lab.cluster.propose(leader, vec![payload]).unwrap().unwrap();
+    lab.agree();
+    lab.cluster.compact(leader, Some(Index(1)));
+    let applied = lab.cluster.raft(leader).unwrap().log().applied();
+    lab.cluster.replica_mut(leader).save(applied);
+    let before = lab.bytes;
+    lab.join(NodeId(4));
+    assert_eq!(lab.cluster.counts().snapshots, 1);
+    assert!(lab.bytes - before < LARGE, "{} bytes", lab.bytes - before);
 }
 
 #[test]
