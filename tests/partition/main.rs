@@ -381,15 +381,16 @@ fn log_is_compacted_only_below_saved_rows() {
 
 /// Symptom: a new node got all locks of a young cluster as entries, which filled its slow link.
 #[test]
-fn a_log_loses_its_first_entry_when_it_is_large() {
-    let large = "a".repeat(32 * 1024);
-    let mut replicas = replicas();
-    replicas.elect(0);
-    for (command, base) in [("a", 0), (&large, 1), ("b", 1)] {
-        replicas.node(0).propose(command);
-        // Until the rows are saved.
-        replicas.pass(110);
-        assert_eq!(replicas.node(0).core.status().base, Index(base));
+fn a_log_loses_its_first_entry_when_it_or_its_state_is_large() {
+    for large in [&"a".repeat(32 * 1024), "grow"] {
+        let mut replicas = replicas();
+        replicas.elect(0);
+        for (command, base) in [("a", 0), (large, 1), ("b", 1)] {
+            replicas.node(0).propose(command);
+            // Until the rows are saved.
+            replicas.pass(110);
+            assert_eq!(replicas.node(0).core.status().base, Index(base));
+        }
     }
 }
 

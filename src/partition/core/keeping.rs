@@ -99,7 +99,7 @@ impl Core {
         // After the first entry is removed, a new replica gets a snapshot and not the whole log. Only a snapshot adapts
         // its pace to a slow link.
         let is_whole = base == Index(0) && self.saved.applied.index > base;
-        if is_whole && self.raft.log().surplus(u64::MAX, limits::WHOLE_LOG_BYTES_MAX) > base {
+        if is_whole && self.has_large_log() {
             effects.compact = Some(self.raft.compact(Index(1)));
             return;
         }
@@ -116,6 +116,12 @@ impl Core {
         if through.0 >= base.0 + step {
             effects.compact = Some(self.raft.compact(through));
         }
+    }
+
+    /// The log does not know the size of entries from before the start of the process, but a large state shows them.
+    fn has_large_log(&self) -> bool {
+        self.raft.log().surplus(u64::MAX, limits::WHOLE_LOG_BYTES_MAX) > Index(0)
+            || self.machine.bytes() as u64 > limits::WHOLE_LOG_BYTES_MAX
     }
 
     /// Starts to install a completely received snapshot, if it is still needed. Until that is done, the partition
