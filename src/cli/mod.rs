@@ -309,6 +309,7 @@ owner first, if you can.")]
 #[must_use]
 pub fn main() -> ExitCode {
     fail_stop::print_panics();
+    signals::unblock_all();
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => {

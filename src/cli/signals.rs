@@ -5,6 +5,7 @@
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use nix::sys::signal::SigSet;
 use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
 
 use crate::cli::exit::{Exit, Failure};
@@ -119,6 +120,13 @@ impl Signals {
             }
         }
     }
+}
+
+/// Unblocks all signals. Call this before a thread is started. A process inherits the blocked signals of its parent, and
+/// would then notice neither SIGTERM nor the end of its command.
+pub fn unblock_all() {
+    // This fails only for invalid arguments.
+    let _ = SigSet::all().thread_unblock();
 }
 
 fn catch(kind: SignalKind) -> Result<Stream, Failure> {

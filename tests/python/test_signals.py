@@ -2,10 +2,11 @@
 
 import os
 import signal
+import subprocess
 
 import pytest
 
-from nodes import LONG_MS, TIMEOUT, Cluster, poll
+from nodes import LONG_MS, TIMEOUT, Cluster, environment, poll
 
 
 @pytest.fixture(autouse=True)
@@ -55,3 +56,13 @@ def test_a_node_at_a_terminal_stops_at_sighup(tmp_path):
         assert node.process.wait(TIMEOUT) == 0
     os.close(master)
     os.close(terminal)
+
+
+def test_kapu_lock_runs_its_command_although_its_parent_blocks_signals(follower, name):
+    """Symptom: it never ran the command, kept the lock, and ignored SIGTERM."""
+
+    def block():
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD, signal.SIGTERM])
+
+    command = [os.environ["KAPU_BINARY"], "lock", name, "--endpoints", follower.address, "--", "sh", "-c", "exit 7"]
+    assert subprocess.run(command, env=environment(), preexec_fn=block, timeout=TIMEOUT).returncode == 7
