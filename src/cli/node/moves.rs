@@ -37,10 +37,9 @@ impl Progress {
     fn news(&self, last: Option<&Self>, timeout: Duration) -> Option<News> {
         match last {
             Some(last) if self.left >= last.left => {
-                let is_copying = last
-                    .bytes
-                    .iter()
-                    .any(|(node, bytes)| self.bytes.get(node) > Some(bytes));
+                // The counter of a node that has restarted begins at zero again.
+                let has_received = |(node, bytes): (_, &u64)| *bytes > 0 && last.bytes.get(node) != Some(bytes);
+                let is_copying = self.bytes.iter().any(has_received);
                 let news = if is_copying { News::Copying } else { News::Stalled };
                 (self.at.saturating_sub(last.at) >= timeout).then_some(news)
             }
@@ -109,6 +108,16 @@ mod tests {
         assert_eq!(news(progress(3, &[100, 900], 1)), Some(News::Moved));
         assert_eq!(news(progress(4, &[200, 900], 9)), None);
         assert_eq!(news(progress(4, &[200], 10)), Some(News::Copying), "node 2 has stopped");
-        assert_eq!(news(progress(4, &[100, 900], 10)), Some(News::Stalled));
+        assert_eq!(
+            news(progress(4, &[100, 900, 5], 10)),
+            Some(News::Copying),
+            "node 3 is back"
+        );
+        assert_eq!(
+            news(progress(4, &[5, 900], 10)),
+            Some(News::Copying),
+            "node 1 has restarted"
+        );
+        assert_eq!(news(progress(4, &[100, 900, 0], 10)), Some(News::Stalled));
     }
 }
