@@ -272,6 +272,9 @@ impl Administrator {
                     "the leader does not answer at its client address {endpoint}: {reason}. If the address is wrong, stop that node, and repeat the \
                      command when another node leads"
                 )),
+                Err(AdminError::Unreachable(reason)) => {
+                    AdminError::Unreachable(format!("cannot use the node at {endpoint}: {reason}"))
+                }
                 Err(error) => {
                     hinted = next_endpoint(&endpoint, &error);
                     error
