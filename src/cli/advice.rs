@@ -30,6 +30,28 @@ pub fn needed_nodes(view: &ClusterView) -> Option<String> {
     ))
 }
 
+/// Says why a removal does not advance. The usual advice, to remove a dead node, would also complete this removal.
+pub fn waiting_removal(view: &ClusterView) -> Option<String> {
+    let leaving = view
+        .members()
+        .find(|info| info.is_leaving && view.has_replied(info.node))?
+        .node;
+    let others = view.members().filter(|info| !info.is_leaving && !info.is_draining);
+    let (live, dead): (Vec<_>, Vec<_>) = others.map(|info| info.node).partition(|node| view.has_replied(*node));
+    (live.len() < voters_kept(view)? && !dead.is_empty()).then(|| {
+        let dead = list_nodes(&dead);
+        format!(
+            "the removal of node {leaving} waits for node {dead}, which does not reply. Restart node {dead}. If it is lost, \
+             first cancel the removal with `kapu node keep {leaving}`, and then replace node {dead}"
+        )
+    })
+}
+
+/// As [`crate::map::ClusterMap::voters_kept`].
+fn voters_kept(view: &ClusterView) -> Option<usize> {
+    Some((view.statuses().next()?.replication as usize).min(TOLERANT_VOTERS_MIN))
+}
+
 /// Names nodes that give clients the same address. Clients need no drained node, so it does not count.
 pub fn shared_address(view: &ClusterView) -> Option<String> {
     let mut by_address: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -132,7 +154,7 @@ pub fn zones(view: &ClusterView) -> Option<String> {
 
 /// Warns of partitions that the next failure stops, although the replication is higher.
 pub fn few_voters(view: &ClusterView) -> Option<String> {
-    let needed = (view.statuses().next()?.replication as usize).min(TOLERANT_VOTERS_MIN);
+    let needed = voters_kept(view)?;
     let partitions = name_partitions(view, |replica| replica.membership.voters().count() < needed)?;
     Some(format!(
         "fewer than {needed} voters in {partitions}, so one more failure can stop locks; start or add nodes until {needed} are running, and wait for their replicas"

@@ -50,7 +50,7 @@ To replace a dead node, start a new one with
 the dead one. If the new node has no vote yet, it gets one after that.
 
 The removal is refused if the remaining nodes would have no majority that replies and can
-store entries. It waits if the only node that can take the replicas fails meanwhile.
+store entries. It waits if other nodes are down, and fewer than three would be left.
 
 Exits with 0 when all partitions have removed the node, with 1 if the removal is refused, and
 with 69 if it sees no progress for the time of --timeout. After a timeout the removal
@@ -127,7 +127,9 @@ pub async fn run_node(
             check_leaders(&view)?;
             let list = NodeList::of(&view);
             output.print(&list)?;
-            let about_dead = advice::needed_nodes(&view).or_else(|| list.advice(&view));
+            let about_dead = advice::needed_nodes(&view)
+                .or_else(|| advice::waiting_removal(&view))
+                .or_else(|| list.advice(&view));
             about_dead.iter().chain(&advice::about_placement(&view)).for_each(note);
             Ok(Exit::Yes)
         }
@@ -196,7 +198,7 @@ fn check_leaders(view: &ClusterView) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Duration) -> Result<Exit, Failure> {
+async fn begin_removal(client: &Client, node: NodeId, view: &ClusterView) -> Result<(), Failure> {
     let administrator = client.administrator();
     match administrator.check_removal(node).await {
         Err(AdminError::Refused(_)) => {
@@ -214,7 +216,16 @@ async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Dura
             "node {node} is live and will be removed permanently. `kapu node keep {node}` cancels the removal until it is complete"
         ));
     }
-    let brief = administrator.with_timeout(PROGRESS_EVERY);
+    Ok(())
+}
+
+async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Duration) -> Result<Exit, Failure> {
+    let begun = begin_removal(client, node, view).await;
+    // A refusal does not end the removal that an earlier command has begun.
+    if !view.members().any(|info| info.node == node && info.is_leaving) {
+        begun?;
+    }
+    let brief = client.administrator().with_timeout(PROGRESS_EVERY);
     await_moves(client, (node, "removal"), timeout, async || {
         brief.await_removal(node).await
     })

@@ -108,24 +108,20 @@ impl ClusterMap {
         self.replication.min(TOLERANT_VOTERS_MIN)
     }
 
-    /// The nodes that are not live, if the replicas of `node` need one of them: `needed` other nodes take replicas, but
-    /// fewer are live.
+    /// The other nodes that would take the replicas of `node` if they were live. Empty if `needed` ones are live.
     #[must_use]
     pub fn missing_targets(&self, node: NodeId, needed: usize, health: impl Fn(NodeId) -> Health) -> Vec<NodeId> {
         let others = self.nodes.keys().filter(|id| **id != node && self.takes_replicas(**id));
         let (live, missing): (Vec<NodeId>, Vec<_>) = others.partition(|id| health(**id) == Health::Live);
-        match live.len() < needed && live.len() + missing.len() >= needed {
-            true => missing,
-            false => Vec::new(),
-        }
+        if live.len() < needed { missing } else { Vec::new() }
     }
 
-    /// The nodes for which all removals wait. Until one of them is back, a leaving node that still replies keeps its
-    /// votes: without them, the next failure would stop its partitions.
+    /// The nodes for which all removals wait. Until they are back, the leaving nodes keep their votes: without them, the
+    /// next failure would stop partitions. A silent node may only be restarting, but the vote of a lost one is useless.
     #[must_use]
     pub fn removals_wait_for(&self, health: impl Fn(NodeId) -> Health) -> Vec<NodeId> {
-        let replying = self.leaving.keys().find(|node| health(**node) < Health::Silent);
-        replying.map_or_else(Vec::new, |node| self.missing_targets(*node, self.voters_kept(), health))
+        let useful = self.leaving.keys().find(|node| health(**node) != Health::Lost);
+        useful.map_or_else(Vec::new, |node| self.missing_targets(*node, self.voters_kept(), health))
     }
 
     /// The number of voters that a partition should have, if enough nodes take replicas.

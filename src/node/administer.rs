@@ -192,8 +192,8 @@ impl NodeHandle {
     }
 }
 
-/// Refuses to drain or remove a live `node` if `needed` other nodes exist, but fewer of them reply. The map cannot
-/// check this.
+/// Refuses to drain or remove a live `node` if other nodes are down, and fewer than `needed` reply. The map cannot check
+/// this.
 fn check_live_nodes(map: &ClusterMap, node: NodeId, needed: usize, directory: &Directory) -> Result<(), AdminError> {
     let missing = map.missing_targets(node, needed, |id| directory.health(id));
     if missing.is_empty() || !map.takes_replicas(node) || !directory.is_live(node) {
@@ -207,7 +207,7 @@ fn check_live_nodes(map: &ClusterMap, node: NodeId, needed: usize, directory: &D
 
 fn lacks_targets(node: NodeId, needed: usize, missing: &[NodeId]) -> String {
     format!(
-        "the replicas of node {node} need {needed} other nodes, but node {} is down or stopping, has a hung disk, or cannot receive. \
+        "fewer than {needed} working nodes would be left without node {node}: node {} is down or stopping, has a hung disk, or cannot receive. \
          Start or repair the missing nodes, or remove them first",
         list_nodes(missing)
     )
@@ -279,6 +279,15 @@ mod tests {
         let check = |nodes, node, dead| check(nodes, node, dead, 2 * ELECTION_TICKS);
         assert!(matches!(check(4, 1, &[4]), Err(AdminError::Refused(_))));
         assert!(check(4, 4, &[4]).is_ok() && check(5, 1, &[4]).is_ok() && check(3, 1, &[]).is_ok());
+    }
+
+    /// Symptom: while one removal waited for a dead node, a second one was accepted. The locks were then on one disk.
+    #[test]
+    fn dead_nodes_also_prevent_a_removal_that_leaves_fewer_than_three() {
+        assert!(matches!(
+            check(3, 2, &[3], 2 * ELECTION_TICKS),
+            Err(AdminError::Refused(_))
+        ));
     }
 
     /// Symptom: `kapu node list` showed a new node as up to date, but a removal was refused because that node did not

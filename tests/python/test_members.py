@@ -1,5 +1,6 @@
 """Mistakes of operators with the members of a cluster."""
 
+import contextlib
 import os
 import re
 import shutil
@@ -24,31 +25,45 @@ def test_two_removals_at_once_do_not_count_on_each_other(tmp_path):
         assert sorted(removal.wait(TIMEOUT) for removal in removals) == [0, 1]
 
 
+def remove_node_3_while_node_4_dies(cluster):
+    def begin():
+        """This is refused if the leader notices the hang first."""
+        cluster.heal()
+        cluster.nodes[3].hang()
+        with contextlib.suppress(grpc.RpcError), cluster.nodes[1].channel() as channel:
+            request = cluster_pb2.RemoveNodeRequest(node_id=3, step="STEP_BEGIN")
+            return cluster_pb2_grpc.ClusterServiceStub(channel).RemoveNode(request, timeout=TIMEOUT)
+
+    poll(begin)
+    cluster.nodes[3].kill()
+
+
 def test_a_removal_waits_for_a_target_that_has_just_failed(tmp_path):
     """Symptom: the removed node gave up its vote, and the next failure stopped all locks."""
-
-    def begin_while_the_target_hangs():
-        """This is refused if the leader notices the hang first."""
-        target.hang()
-        try:
-            return stub.RemoveNode(cluster_pb2.RemoveNodeRequest(node_id=3, step="STEP_BEGIN"), timeout=TIMEOUT)
-        except grpc.RpcError:
-            cluster.heal()
-            return None
-
-    with Cluster(tmp_path, [], [], [], partitions=1) as cluster, cluster.nodes[1].channel() as channel:
-        first, second, _ = cluster.nodes
-        target, stub = cluster.add_node("--priority", 0), cluster_pb2_grpc.ClusterServiceStub(channel)
-        poll(begin_while_the_target_hangs)
-        target.kill()
-        remove = ["node", "remove", 3, "--endpoints", second.address]
-        poll(lambda: "but node 4 is down" in kapu(*remove, "--timeout=1s", code=69))
+    with Cluster(tmp_path, [], [], [], partitions=1) as cluster:
+        cluster.add_node("--priority", 0)
+        first, second, leaving, target = cluster.nodes
+        remove_node_3_while_node_4_dies(cluster)
+        endpoints = ["--endpoints", second.address]
+        poll(lambda: "node 4 is down" in kapu("node", "remove", 3, "--timeout=1s", *endpoints, code=69))
+        assert "`kapu node keep 3`" in kapu("node", "list", *endpoints)
+        assert "node 4" in kapu("node", "remove", 1, *endpoints, code=1)
 
         first.kill()
         assert second.post("/v1/lock", resource="a", owner="a", ttl_ms=LONG_MS).ok
         first.start()
         target.start()
-        assert cluster.nodes[2].process.wait(TIMEOUT) == 0
+        assert leaving.process.wait(TIMEOUT) == 0
+
+
+def test_a_removal_that_has_begun_is_not_reported_as_refused(tmp_path):
+    """Symptom: the repeated command said that a partition needs the node, but the node was removed later."""
+    with Cluster(tmp_path, [], [], []) as cluster:
+        cluster.add_node()
+        poll(lambda: "1, 3, 4" in kapu("partition", "list", "--endpoints", cluster.addresses[1]))
+        remove_node_3_while_node_4_dies(cluster)
+        remove = ["node", "remove", 3, "--timeout=1s", "--endpoints", cluster.addresses[1]]
+        poll(lambda: kapu(*remove, code=69), lambda said: "needs node 3" in said and "The removal continues" in said)
 
 
 def restart_with_replication(cluster, replication):

@@ -223,14 +223,16 @@ fn a_removal_without_a_target_continues_when_the_operator_adds_a_node_or_removes
     }
 }
 
-/// Its votes do not help.
+/// Symptom: a pause of one second ended the wait, and the node could not be kept any more.
 #[test]
-fn the_removal_of_a_dead_node_waits_for_no_target() {
+fn a_removal_waits_for_its_target_until_the_leaving_node_is_lost() {
     for has_begun in [false, true] {
         let mut cluster = removal_without_target(has_begun, Health::Silent);
-        cluster.health.insert(3, Health::Silent);
-        cluster.settle();
-        assert_eq!(cluster.replicas(), [12, 12, 0, 0]);
+        for (health, replicas) in [(Health::Silent, 12), (Health::Lost, 0)] {
+            cluster.health.insert(3, health);
+            cluster.settle();
+            assert_eq!(cluster.replicas()[2], replicas);
+        }
     }
 }
 
