@@ -43,7 +43,7 @@ pub enum NodeCommand {
   kapu node remove 2 --timeout 1m
 
 Its replicas first move to other nodes. The id is never used again. First take the
-node out of the endpoints of etcd clients: their waiting calls could leave locks behind.
+node out of the endpoints of all clients. Waiting calls of etcd clients could leave locks behind.
 
 To replace a dead node, start a new one with
 `kapu serve --join ADDR`, wait until `kapu node list` shows it as up to date, then remove
@@ -231,7 +231,8 @@ async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Dura
     })
     .await?;
     note(format_args!(
-        "all partitions have removed node {node}; disable its service before you delete its data directory"
+        "all partitions have removed node {node}; disable its service before you delete its data directory. Take it out of the \
+         endpoints of all clients: to start, a client needs more than half of its endpoints"
     ));
     // A node may have died during the removal.
     let view = look(client, PROGRESS_EVERY).await.ask_through_others(client).await;

@@ -237,6 +237,10 @@ impl Page {
         // Before the founding, the addresses of other nodes are not known.
         let name = |row: &NodeRow| match row.node {
             Some(node) if row.address.is_empty() => format!("node {node}"),
+            None => format!(
+                "{} (no known node has this address; if it was removed, take it out of the endpoints)",
+                row.address
+            ),
             _ => row.address.clone(),
         };
         let missing = Vec::from_iter(self.nodes.iter().filter(is_missing).map(name)).join(", ");

@@ -45,7 +45,7 @@ def unlock(node, name, owner, **fields):
 @contextlib.contextmanager
 def watch(node, headers=None, hidden="progress", **query):
     with node.send("GET", "/v1/watch", params=query, headers=headers, stream=True) as reply:
-        assert reply.headers["content-type"] == "text/event-stream"
+        assert reply.headers["content-type"] == "text/event-stream; charset=utf-8"
         yield (event for event in parse_events(reply.iter_lines(chunk_size=None)) if event["event"] != hidden)
 
 

@@ -102,7 +102,7 @@ pub fn wrong_path(path: &str) -> Problem {
             "it has no key-value store. Consul users: take locks with POST /v1/lock. Kahuna users: only /v1/locks/ is served; see COMPATIBILITY.md"
         }
         _ if path.starts_with("/v1/locks/") => {
-            "Kahuna's calls there are try-lock, try-extend, try-unlock and get-info; /openapi.json describes those of kapu"
+            "Kahuna's calls there are try-lock, try-extend, try-unlock and get-info. To see one lock, use GET /v1/lock?resource=NAME"
         }
         _ if path.starts_with("/v1/lock/") => {
             "give the name of the lock as `resource`: in the query string of GET /v1/lock, or in the body of POST /v1/lock"
@@ -115,7 +115,7 @@ pub fn wrong_path(path: &str) -> Problem {
 pub async fn wrong_method(method: http::Method) -> Problem {
     Problem::new(
         Kind::WrongMethod,
-        format!("this path does not accept {method}; the header Allow names its methods"),
+        format!("this path does not accept {method}; the header Allow names its methods, and /openapi.json all calls"),
     )
 }
 

@@ -128,8 +128,13 @@ pub async fn watch(
         Ok::<_, Infallible>(event)
     });
     let events = Sse::new(events).keep_alive(KeepAlive::new().interval(COMMENT_INTERVAL));
-    // Otherwise nginx holds the events back until its buffer is full.
-    Ok(([("x-accel-buffering", "no")], events))
+    let headers = [
+        // Otherwise nginx holds the events back until its buffer is full.
+        ("x-accel-buffering", "no"),
+        // Without a charset, Python's `requests` reads the names as Latin-1.
+        ("content-type", "text/event-stream; charset=utf-8"),
+    ];
+    Ok((headers, events))
 }
 
 /// How much of [`WATCHED_PARTITIONS_MAX`] a watch uses.
