@@ -166,13 +166,14 @@ impl Cluster {
         self.handle(node).is_some_and(has_place)
     }
 
-    /// If a removal fails, removes the lost members first, as a refusal advises.
+    /// If a removal fails, removes the other lost members, as the command advises.
     async fn remove_after_lost(&self, node: u64, timeout: Duration) -> bool {
         if self.remove(node, timeout).await {
             return true;
         }
-        let lost = self.register(|register| register.lost_members());
-        if lost.is_empty() || self.is_lost(node) {
+        let mut lost = self.register(|register| register.lost_members());
+        lost.retain(|other| *other != node);
+        if lost.is_empty() {
             return false;
         }
         for lost in lost {
