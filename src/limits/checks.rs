@@ -68,6 +68,8 @@ const _: () = {
     assert!(
         ROW_KEY_BYTES_MAX * 2 + ROW_VALUE_BYTES_MAX + SNAPSHOT_ROWS_BYTES_MAX + MEMBERSHIP_BYTES_MAX <= FRAME_BYTES_MAX
     );
+    // The request for a message of a snapshot is repeated at most once before that message counts as late.
+    assert!(SNAPSHOT_ROUND_TRIP_TICKS_MAX + SNAPSHOT_LATE_TICKS < 2 * SNAPSHOT_ASK_AGAIN_TICKS);
     assert!((PARTITIONS_MAX as usize) < PEER_QUEUE_MESSAGES_MAX);
     assert!(RESOURCE_BYTES_MAX <= ROW_KEY_BYTES_MAX && OWNER_BYTES_MAX + 1024 <= ROW_VALUE_BYTES_MAX);
     // A follower can accept everything that its leader may have in flight.

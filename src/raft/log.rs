@@ -233,7 +233,7 @@ impl Log {
     }
 
     /// The last entry at or below `bound.index` with a term at or below `bound.term`: the last point at which two logs
-    /// may be equal (Raft section 5.3).
+    /// may be equal (Raft section 5.3). Returns the base if there is no such entry, even if the base is above `bound`.
     #[must_use]
     pub fn meeting_point(&self, bound: Position) -> Position {
         let mut index = bound.index.min(self.last.index);

@@ -118,7 +118,7 @@ impl Core {
         }
     }
 
-    /// The log does not know the size of entries from before the start of the process, but a large state shows them.
+    /// After a restart, the size of older entries is unknown, so a large state counts as a large log.
     fn has_large_log(&self) -> bool {
         self.raft.log().surplus(u64::MAX, limits::WHOLE_LOG_BYTES_MAX) > Index(0)
             || self.machine.bytes() as u64 > limits::WHOLE_LOG_BYTES_MAX
