@@ -32,19 +32,21 @@ pub fn needed_nodes(view: &ClusterView) -> Option<String> {
 
 /// Says why a removal does not advance. The usual advice, to remove a dead node, would also complete this removal.
 pub fn waiting_removal(view: &ClusterView) -> Option<String> {
-    let leaving = view
-        .members()
-        .find(|info| info.is_leaving && view.has_replied(info.node))?
-        .node;
+    let leaving = view.members().find(|info| info.is_leaving)?.node;
     let others = view.members().filter(|info| !info.is_leaving && !info.is_draining);
-    let (live, dead): (Vec<_>, Vec<_>) = others.map(|info| info.node).partition(|node| view.has_replied(*node));
-    (live.len() < voters_kept(view)? && !dead.is_empty()).then(|| {
-        let dead = list_nodes(&dead);
+    let (working, missing): (Vec<_>, Vec<_>) = others.map(|info| info.node).partition(|node| is_working(view, *node));
+    (working.len() < voters_kept(view)? && !missing.is_empty()).then(|| {
+        let missing = list_nodes(&missing);
         format!(
-            "the removal of node {leaving} waits for node {dead}, which does not reply. Restart node {dead}. If it is lost, \
-             first cancel the removal with `kapu node keep {leaving}`, and then replace node {dead}"
+            "the removal of node {leaving} waits until node {missing} works again. If node {missing} will not return, remove it too. \
+             That also completes the removal of node {leaving}, unless you first run `kapu node keep {leaving}`"
         )
     })
+}
+
+/// Whether `node` replies to this program, and reports no problem.
+fn is_working(view: &ClusterView, node: NodeId) -> bool {
+    view.status(node).is_some_and(|status| status.trouble().is_none())
 }
 
 /// As [`crate::map::ClusterMap::voters_kept`].
@@ -191,7 +193,6 @@ fn low_replication(view: &ClusterView) -> Option<String> {
 
 /// Names the nodes that reply to this program, but not to another node. Skips those that report the reason themselves.
 pub fn unreached_nodes(view: &ClusterView) -> Option<String> {
-    let is_up = |node: &NodeId| view.status(*node).is_some_and(|status| status.trouble().is_none());
     let (other, nodes) = view.statuses().find_map(|status| {
         let led = view.leaders().filter(|(leader, _)| *leader == status.node_id);
         let silent = led
@@ -205,7 +206,7 @@ pub fn unreached_nodes(view: &ClusterView) -> Option<String> {
         let nodes = silent
             .map(|follower| follower.node)
             .chain(unheard.map(|info| info.node));
-        let nodes = BTreeSet::from_iter(nodes.filter(is_up));
+        let nodes = BTreeSet::from_iter(nodes.filter(|node| is_working(view, *node)));
         (!nodes.is_empty()).then_some((status.node_id, nodes))
     })?;
     Some(format!(

@@ -50,7 +50,8 @@ To replace a dead node, start a new one with
 the dead one. If the new node has no vote yet, it gets one after that.
 
 The removal is refused if the remaining nodes would have no majority that replies and can
-store entries. It waits if other nodes are down, and fewer than three would be left.
+store entries. That of a live node is also refused if other nodes are down, and fewer than
+three working ones would be left. If that happens during the removal, it waits.
 
 Exits with 0 when all partitions have removed the node, with 1 if the removal is refused, and
 with 69 if it sees no progress for the time of --timeout. After a timeout the removal
@@ -198,7 +199,7 @@ fn check_leaders(view: &ClusterView) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn begin_removal(client: &Client, node: NodeId, view: &ClusterView) -> Result<(), Failure> {
+async fn check_and_begin_removal(client: &Client, node: NodeId, view: &ClusterView) -> Result<(), Failure> {
     let administrator = client.administrator();
     match administrator.check_removal(node).await {
         Err(AdminError::Refused(_)) => {
@@ -220,10 +221,9 @@ async fn begin_removal(client: &Client, node: NodeId, view: &ClusterView) -> Res
 }
 
 async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Duration) -> Result<Exit, Failure> {
-    let begun = begin_removal(client, node, view).await;
-    // A refusal does not end the removal that an earlier command has begun.
+    // A repeated command only waits. A refusal would suggest that the node stays.
     if !view.members().any(|info| info.node == node && info.is_leaving) {
-        begun?;
+        check_and_begin_removal(client, node, view).await?;
     }
     let brief = client.administrator().with_timeout(PROGRESS_EVERY);
     await_moves(client, (node, "removal"), timeout, async || {

@@ -108,7 +108,7 @@ impl ClusterMap {
         self.replication.min(TOLERANT_VOTERS_MIN)
     }
 
-    /// The other nodes that would take the replicas of `node` if they were live. Empty if `needed` ones are live.
+    /// The nodes other than `node` that take replicas, but are not live. Empty if at least `needed` others are live.
     #[must_use]
     pub fn missing_targets(&self, node: NodeId, needed: usize, health: impl Fn(NodeId) -> Health) -> Vec<NodeId> {
         let others = self.nodes.keys().filter(|id| **id != node && self.takes_replicas(**id));
@@ -116,12 +116,13 @@ impl ClusterMap {
         if live.len() < needed { missing } else { Vec::new() }
     }
 
-    /// The nodes for which all removals wait. Until they are back, the leaving nodes keep their votes: without them, the
-    /// next failure would stop partitions. A silent node may only be restarting, but the vote of a lost one is useless.
+    /// Whether the leaving nodes keep their votes, because too few other nodes are live: the next failure would stop
+    /// partitions. This ends when all leaving nodes are lost. One that is only silent may be restarting.
     #[must_use]
-    pub fn removals_wait_for(&self, health: impl Fn(NodeId) -> Health) -> Vec<NodeId> {
-        let useful = self.leaving.keys().find(|node| health(**node) != Health::Lost);
-        useful.map_or_else(Vec::new, |node| self.missing_targets(*node, self.voters_kept(), health))
+    pub fn removals_wait(&self, health: impl Fn(NodeId) -> Health) -> bool {
+        let lacks_targets = |node| !self.missing_targets(node, self.voters_kept(), &health).is_empty();
+        let mut leaving = self.leaving.keys();
+        leaving.any(|node| health(*node) != Health::Lost && lacks_targets(*node))
     }
 
     /// The number of voters that a partition should have, if enough nodes take replicas.

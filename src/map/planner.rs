@@ -91,7 +91,7 @@ struct Planner<'a> {
     /// The nodes that can get replicas, the least loaded first.
     targets: Vec<NodeId>,
     moving: usize,
-    /// See [`ClusterMap::removals_wait_for`].
+    /// See [`ClusterMap::removals_wait`].
     removals_wait: bool,
 }
 
@@ -147,7 +147,7 @@ impl<'a> Planner<'a> {
             targets: nodes.keys().copied().filter(|node| nodes[node].is_target()).collect(),
             nodes,
             moving: 0,
-            removals_wait: !map.removals_wait_for(health).is_empty(),
+            removals_wait: map.removals_wait(health),
         };
         for (partition, placement) in map.each_placement() {
             planner.count(partition, &placement.voters, u64::saturating_add);
@@ -229,6 +229,7 @@ impl<'a> Planner<'a> {
             // A drain does not wait for a dead node to become the fifth voter of the system partition.
             let blocks_drain =
                 partition == self.map.system() && voters.len() == REPLICATION_MAX && self.map.draining.contains(&old);
+            let may_shrink = blocks_drain || (blocks_removal && voters.len() > 1 && !self.removals_wait);
             // A dead voter can block a running move, so its replacement ignores `NODE_MOVES_MAX`.
             let is_urgent = placement.is_moving() && self.nodes[&old].health != Health::Live;
             match self.best_target(placement, Some(old)) {
@@ -236,9 +237,7 @@ impl<'a> Planner<'a> {
                     return Some(replaced(voters, old, Some(new)));
                 }
                 Some(_) => return None,
-                None if blocks_drain || blocks_removal && voters.len() > 1 && !self.removals_wait => {
-                    return Some(replaced(voters, old, None));
-                }
+                None if may_shrink => return Some(replaced(voters, old, None)),
                 None => {}
             }
         }

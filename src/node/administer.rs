@@ -121,10 +121,7 @@ impl NodeHandle {
     async fn watch_removal(&self, node: NodeId) -> Result<AdminReply, AdminError> {
         let map = self.read_map().await?;
         if map.leaving.contains_key(&node) {
-            match &map.removals_wait_for(|id| self.0.directory.health(id))[..] {
-                [] => Ok(AdminReply::Begun),
-                missing => Err(AdminError::NotNow(lacks_targets(node, map.voters_kept(), missing))),
-            }
+            Ok(AdminReply::Begun)
         } else if map.nodes.contains_key(&node) {
             Err(AdminError::Refused(format!("the removal of node {node} was cancelled")))
         } else if map.has_forgotten(node) && !self.0.roster.was_removed(node) {
@@ -202,15 +199,16 @@ fn check_live_nodes(map: &ClusterMap, node: NodeId, needed: usize, directory: &D
     if let Some(new) = missing.iter().find(|id| directory.is_new(**id)) {
         return Err(AdminError::NotNow(format!("node {new} has not sent a heartbeat yet")));
     }
-    Err(AdminError::Refused(lacks_targets(node, needed, &missing)))
-}
-
-fn lacks_targets(node: NodeId, needed: usize, missing: &[NodeId]) -> String {
-    format!(
-        "fewer than {needed} working nodes would be left without node {node}: node {} is down or stopping, has a hung disk, or cannot receive. \
-         Start or repair the missing nodes, or remove them first",
-        list_nodes(missing)
-    )
+    // The removal of the missing nodes would also complete the one that waits for them.
+    let advice = match map.leaving.keys().next() {
+        Some(leaving) => format!("Node {leaving} is being removed already; `kapu node keep {leaving}` cancels that"),
+        None => "Start or repair the missing nodes, or remove them first".to_owned(),
+    };
+    Err(AdminError::Refused(format!(
+        "fewer than {needed} working nodes would be left without node {node}: node {} is down or stopping, has a hung disk, or \
+         cannot receive. {advice}",
+        list_nodes(&missing)
+    )))
 }
 
 /// Why a node on another machine cannot be added: it, or the clients that it refers to this node, could not connect to

@@ -12,6 +12,8 @@ from kapu.v1 import cluster_pb2, cluster_pb2_grpc
 
 from nodes import LONG_MS, PARTITIONS, TIMEOUT, Cluster, environment, free_address, kapu, poll
 
+WAITS = "the removal of node 3 waits until node 4 works again"
+
 
 def test_two_removals_at_once_do_not_count_on_each_other(tmp_path):
     """Symptom: one of five nodes was dead, and two others were removed together. The next failure stopped all locks."""
@@ -45,8 +47,8 @@ def test_a_removal_waits_for_a_target_that_has_just_failed(tmp_path):
         first, second, leaving, target = cluster.nodes
         remove_node_3_while_node_4_dies(cluster)
         endpoints = ["--endpoints", second.address]
-        poll(lambda: "node 4 is down" in kapu("node", "remove", 3, "--timeout=1s", *endpoints, code=69))
-        assert "`kapu node keep 3`" in kapu("node", "list", *endpoints)
+        poll(lambda: WAITS in kapu("node", "remove", 3, "--timeout=1s", *endpoints, code=69))
+        poll(lambda: WAITS in kapu("node", "list", *endpoints))
         assert "node 4" in kapu("node", "remove", 1, *endpoints, code=1)
 
         first.kill()
@@ -63,7 +65,7 @@ def test_a_removal_that_has_begun_is_not_reported_as_refused(tmp_path):
         poll(lambda: "1, 3, 4" in kapu("partition", "list", "--endpoints", cluster.addresses[1]))
         remove_node_3_while_node_4_dies(cluster)
         remove = ["node", "remove", 3, "--timeout=1s", "--endpoints", cluster.addresses[1]]
-        poll(lambda: kapu(*remove, code=69), lambda said: "needs node 3" in said and "The removal continues" in said)
+        poll(lambda: WAITS in kapu(*remove, code=69))
 
 
 def restart_with_replication(cluster, replication):

@@ -79,12 +79,15 @@ pub async fn await_moves(
             Some(News::Moved) => note(left),
             Some(News::Copying) => note(format_args!("{left}; data is being copied")),
             Some(News::Stalled) => {
-                let administrator = client.administrator().with_timeout(PROGRESS_EVERY);
-                let why = administrator.check_removal(node).await.err().unwrap_or(error);
-                let message = format!(
-                    "{left}; {why}. `kapu node list` shows whether the other nodes reply. The {what} continues; \
-                     `kapu node keep {node}` cancels it"
-                );
+                let why = match advice::waiting_removal(&view) {
+                    Some(why) => why,
+                    None => {
+                        let administrator = client.administrator().with_timeout(PROGRESS_EVERY);
+                        let why = administrator.check_removal(node).await.err().unwrap_or(error);
+                        format!("{why}. `kapu node list` shows whether the other nodes reply")
+                    }
+                };
+                let message = format!("{left}; {why}. The {what} continues; `kapu node keep {node}` cancels it");
                 return Err(Failure::new(Exit::Unreachable, advice::with_troubles(message, &view)));
             }
         }
