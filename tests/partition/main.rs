@@ -382,14 +382,17 @@ fn log_is_compacted_only_below_saved_rows() {
 /// Symptom: a new node got all locks of a young cluster as entries, which filled its slow link.
 #[test]
 fn a_log_loses_its_first_entry_when_it_or_its_state_is_large() {
-    for large in [&"a".repeat(32 * 1024), "grow"] {
+    for (large, times) in [(&"a".repeat(32 * 1024)[..], 1), ("grow", 1), ("a", 256)] {
         let mut replicas = replicas();
         replicas.elect(0);
-        for (command, base) in [("a", 0), (large, 1), ("b", 1)] {
-            replicas.node(0).propose(command);
+        for (command, times, is_cut) in [("a", 1, false), (large, times, true), ("b", 1, true)] {
+            for _ in 0..times {
+                replicas.node(0).propose(command);
+                replicas.pass(1);
+            }
             // Until the rows are saved.
             replicas.pass(110);
-            assert_eq!(replicas.node(0).core.status().base, Index(base));
+            assert_eq!(replicas.node(0).core.status().base, Index(is_cut.into()));
         }
     }
 }

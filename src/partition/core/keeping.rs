@@ -118,9 +118,12 @@ impl Core {
         }
     }
 
-    /// After a restart, the size of older entries is unknown, so a large state counts as a large log.
+    /// After a restart, the size of older entries is unknown, so their number and the size of the state count too.
     fn has_large_log(&self) -> bool {
-        self.raft.log().surplus(u64::MAX, limits::WHOLE_LOG_BYTES_MAX) > Index(0)
+        self.raft
+            .log()
+            .surplus(limits::WHOLE_LOG_ENTRIES_MAX, limits::WHOLE_LOG_BYTES_MAX)
+            > Index(0)
             || self.machine.bytes() as u64 > limits::WHOLE_LOG_BYTES_MAX
     }
 
