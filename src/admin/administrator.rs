@@ -142,9 +142,14 @@ impl Administrator {
     pub async fn check_removal(&self, node: NodeId) -> Result<(), AdminError> {
         let check = async |partition| {
             let step = RemovalStep::Check(PartitionId(partition));
-            match self.administer(AdminRequest::Remove(node, step), |_| true).await? {
-                AdminReply::Removable { of } => Ok(of),
-                _ => Err(wrong_reply()),
+            match self.administer(AdminRequest::Remove(node, step), |_| true).await {
+                Ok(AdminReply::Removable { of }) => Ok(of),
+                Ok(_) => Err(wrong_reply()),
+                // A check changes nothing.
+                Err(AdminError::Unknown(why)) => Err(AdminError::NotNow(format!(
+                    "a partition has not checked the removal: {why}. `kapu status` shows whether all have a leader"
+                ))),
+                Err(error) => Err(error),
             }
         };
         let partitions = check(0).await?;
