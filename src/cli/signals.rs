@@ -122,8 +122,8 @@ impl Signals {
     }
 }
 
-/// Unblocks all signals. Call this before a thread is started. A process inherits the blocked signals of its parent, and
-/// would then notice neither SIGTERM nor the end of its command.
+/// Unblocks all signals. Call this before a thread is started. A process inherits the blocked signals of its parent.
+/// With those, it might notice neither SIGTERM nor the end of its command.
 pub fn unblock_all() {
     // This fails only for invalid arguments.
     let _ = SigSet::all().thread_unblock();

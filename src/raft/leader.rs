@@ -308,7 +308,7 @@ impl Raft {
 
     /// Handles a rejected append: the follower does not have the entry before it.
     pub(super) fn handle_append_rejected(&mut self, from: NodeId, prev: Index, hint: Position, round: u64) {
-        // If the hint is below the base of this log, the follower needs a snapshot, and entries would only fill its link.
+        // A follower whose hint is below the base of this log needs a snapshot. Entries would only fill its link.
         let meeting = self.log.meeting_point(hint).index.min(hint.index);
         if let Some(progress) = self.record_reply(from, round) {
             progress.rejected(prev, meeting);
