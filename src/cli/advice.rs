@@ -11,7 +11,7 @@ use crate::types::{NodeId, list_nodes};
 
 /// Names the nodes without a reply that partitions need to elect a leader. Before the founding, each node says itself
 /// what it waits for.
-pub fn needed_nodes(view: &ClusterView) -> Option<String> {
+fn needed_nodes(view: &ClusterView) -> Option<String> {
     let is_down = |info: &NodeInfo| !view.has_replied(info.node);
     let lacks_system = view.lacks_system_leader();
     let votes_on_map = |node| {
@@ -30,12 +30,17 @@ pub fn needed_nodes(view: &ClusterView) -> Option<String> {
     ))
 }
 
+/// Names the nodes that an election or a removal waits for.
+pub fn awaited_nodes(view: &ClusterView) -> Option<String> {
+    needed_nodes(view).or_else(|| waiting_removal(view))
+}
+
 /// Says why a removal does not advance. The usual advice, to remove a dead node, would also complete this removal.
-pub fn waiting_removal(view: &ClusterView) -> Option<String> {
+fn waiting_removal(view: &ClusterView) -> Option<String> {
     let leaving = view.members().find(|info| info.is_leaving)?.node;
     let others = view.members().filter(|info| !info.is_leaving && !info.is_draining);
     let (working, missing): (Vec<_>, Vec<_>) = others.map(|info| info.node).partition(|node| is_working(view, *node));
-    (working.len() < voters_kept(view)? && !missing.is_empty()).then(|| {
+    (working.len() < view.statuses().next()?.replication as usize && !missing.is_empty()).then(|| {
         let missing = list_nodes(&missing);
         format!(
             "the removal of node {leaving} waits until node {missing} works again. If node {missing} will not return, remove it too. \
@@ -47,11 +52,6 @@ pub fn waiting_removal(view: &ClusterView) -> Option<String> {
 /// Whether `node` replies to this program, and reports no problem.
 fn is_working(view: &ClusterView, node: NodeId) -> bool {
     view.status(node).is_some_and(|status| status.trouble().is_none())
-}
-
-/// As [`crate::map::ClusterMap::voters_kept`].
-fn voters_kept(view: &ClusterView) -> Option<usize> {
-    Some((view.statuses().next()?.replication as usize).min(TOLERANT_VOTERS_MIN))
 }
 
 /// Names nodes that give clients the same address. Clients need no drained node, so it does not count.
@@ -156,7 +156,7 @@ pub fn zones(view: &ClusterView) -> Option<String> {
 
 /// Warns of partitions that the next failure stops, although the replication is higher.
 pub fn few_voters(view: &ClusterView) -> Option<String> {
-    let needed = voters_kept(view)?;
+    let needed = (view.statuses().next()?.replication as usize).min(TOLERANT_VOTERS_MIN);
     let partitions = name_partitions(view, |replica| replica.membership.voters().count() < needed)?;
     Some(format!(
         "fewer than {needed} voters in {partitions}, so one more failure can stop locks; start or add nodes until {needed} are running, and wait for their replicas"

@@ -51,7 +51,7 @@ the dead one. If the new node has no vote yet, it gets one after that.
 
 The removal is refused if the remaining nodes would have no majority that replies and can
 store entries. That of a live node is also refused if other nodes are down, and fewer than
-three working ones would be left. If that happens during the removal, it waits.
+--replication would work. If that happens during the removal, it waits.
 
 Exits with 0 when all partitions have removed the node, with 1 if the removal is refused, and
 with 69 if it sees no progress for the time of --timeout. After a timeout the removal
@@ -128,9 +128,7 @@ pub async fn run_node(
             check_leaders(&view)?;
             let list = NodeList::of(&view);
             output.print(&list)?;
-            let about_dead = advice::needed_nodes(&view)
-                .or_else(|| advice::waiting_removal(&view))
-                .or_else(|| list.advice(&view));
+            let about_dead = advice::awaited_nodes(&view).or_else(|| list.advice(&view));
             about_dead.iter().chain(&advice::about_placement(&view)).for_each(note);
             Ok(Exit::Yes)
         }
@@ -216,6 +214,9 @@ async fn check_and_begin_removal(client: &Client, node: NodeId, view: &ClusterVi
         note(format_args!(
             "node {node} is live and will be removed permanently. `kapu node keep {node}` cancels the removal until it is complete"
         ));
+    }
+    if let Some(other) = view.members().find(|info| info.is_leaving) {
+        note(format_args!("node {} is being removed too", other.node));
     }
     Ok(())
 }

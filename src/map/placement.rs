@@ -102,27 +102,25 @@ impl ClusterMap {
         self.stays(node) && !self.draining.contains(&node)
     }
 
-    /// The fewest voters that a removal leaves, unless the operator wants fewer nodes.
+    /// The nodes other than `node` that take replicas, but are not live. Empty if the live ones are enough for the
+    /// replication.
     #[must_use]
-    pub fn voters_kept(&self) -> usize {
-        self.replication.min(TOLERANT_VOTERS_MIN)
-    }
-
-    /// The nodes other than `node` that take replicas, but are not live. Empty if at least `needed` others are live.
-    #[must_use]
-    pub fn missing_targets(&self, node: NodeId, needed: usize, health: impl Fn(NodeId) -> Health) -> Vec<NodeId> {
+    pub fn missing_targets(&self, node: NodeId, health: impl Fn(NodeId) -> Health) -> Vec<NodeId> {
         let others = self.nodes.keys().filter(|id| **id != node && self.takes_replicas(**id));
         let (live, missing): (Vec<NodeId>, Vec<_>) = others.partition(|id| health(**id) == Health::Live);
-        if live.len() < needed { missing } else { Vec::new() }
+        if live.len() < self.replication {
+            missing
+        } else {
+            Vec::new()
+        }
     }
 
-    /// Whether the leaving nodes keep their votes, because too few other nodes are live: the next failure would stop
+    /// Whether the leaving nodes keep their votes, because too few other nodes are live: the next failure could stop
     /// partitions. This ends when all leaving nodes are lost. One that is only silent may be restarting.
     #[must_use]
     pub fn removals_wait(&self, health: impl Fn(NodeId) -> Health) -> bool {
-        let lacks_targets = |node| !self.missing_targets(node, self.voters_kept(), &health).is_empty();
         let mut leaving = self.leaving.keys();
-        leaving.any(|node| health(*node) != Health::Lost && lacks_targets(*node))
+        leaving.any(|node| health(*node) != Health::Lost && !self.missing_targets(*node, &health).is_empty())
     }
 
     /// The number of voters that a partition should have, if enough nodes take replicas.

@@ -208,7 +208,7 @@ impl<'a> Planner<'a> {
         // A live voter cannot move if the others need it for a majority. The move would only block other moves.
         let is_live = |node: &&NodeId| self.nodes[node].health == Health::Live;
         let live = voters.iter().filter(is_live).count();
-        let has_spare = live == voters.len() || 2 * live > voters.len() + 1;
+        let has_spare = live == voters.len() || live > voters.len() / 2 + 1;
         let dead_first = voters
             .iter()
             .filter(|node| !is_live(node))

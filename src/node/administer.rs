@@ -78,14 +78,14 @@ impl NodeHandle {
     async fn begin_removal(&self, node: NodeId) -> Result<AdminReply, AdminError> {
         let _alone = self.0.emptying.lock().await;
         let map = self.read_map().await?;
-        check_live_nodes(&map, node, map.voters_kept(), &self.0.directory)?;
+        check_live_nodes(&map, node, &self.0.directory)?;
         self.command(MapCommand::Remove { id: node }).await
     }
 
     async fn drain(&self, node: NodeId) -> Result<AdminReply, AdminError> {
         let _alone = self.0.emptying.lock().await;
         let map = self.read_map().await?;
-        check_live_nodes(&map, node, map.replication, &self.0.directory)?;
+        check_live_nodes(&map, node, &self.0.directory)?;
         self.command(MapCommand::Drain { id: node }).await?;
         Ok(AdminReply::Begun)
     }
@@ -189,10 +189,10 @@ impl NodeHandle {
     }
 }
 
-/// Refuses to drain or remove a live `node` if other nodes are down, and fewer than `needed` reply. The map cannot check
-/// this.
-fn check_live_nodes(map: &ClusterMap, node: NodeId, needed: usize, directory: &Directory) -> Result<(), AdminError> {
-    let missing = map.missing_targets(node, needed, |id| directory.health(id));
+/// Refuses to drain or remove a live `node` if other nodes are down, and the rest are too few for the replication. The
+/// map cannot check this.
+fn check_live_nodes(map: &ClusterMap, node: NodeId, directory: &Directory) -> Result<(), AdminError> {
+    let missing = map.missing_targets(node, |id| directory.health(id));
     if missing.is_empty() || !map.takes_replicas(node) || !directory.is_live(node) {
         return Ok(());
     }
@@ -205,8 +205,9 @@ fn check_live_nodes(map: &ClusterMap, node: NodeId, needed: usize, directory: &D
         None => "Start or repair the missing nodes, or remove them first".to_owned(),
     };
     Err(AdminError::Refused(format!(
-        "fewer than {needed} working nodes would be left without node {node}: node {} is down or stopping, has a hung disk, or \
+        "fewer than {} working nodes would be left without node {node}: node {} is down or stopping, has a hung disk, or \
          cannot receive. {advice}",
+        map.replication,
         list_nodes(&missing)
     )))
 }
@@ -260,6 +261,7 @@ mod tests {
     fn check(nodes: u64, node: u64, silent: &[u64], ticks: u32) -> Result<(), AdminError> {
         let map = ClusterMap {
             nodes: (1..=nodes).map(|id| (NodeId(id), MapNode::default())).collect(),
+            replication: 3,
             ..ClusterMap::default()
         };
         let directory = Directory::new(&NodeConfig::newcomer(NodeId(1), "a:1"));
@@ -268,7 +270,7 @@ mod tests {
         for id in (1..=nodes).filter(|id| !silent.contains(id)) {
             directory.record(NodeId(id), &[], false);
         }
-        check_live_nodes(&map, NodeId(node), 3, &directory)
+        check_live_nodes(&map, NodeId(node), &directory)
     }
 
     /// Symptom: one of four nodes was dead, and the operator removed a live one. The next failure stopped all locks.

@@ -312,6 +312,37 @@ fn a_node_that_dies_while_another_is_drained_is_replaced() {
     assert_eq!(cluster.replicas(), [512, 0, 0, 512, 512]);
 }
 
+/// Symptom: the leaders refused these moves for good, and the only spare node was not free to replace the dead one.
+#[test]
+fn no_live_voter_moves_while_one_of_four_is_dead() {
+    let mut cluster = Cluster::new("aaaa", 12);
+    cluster.map.replication = 4;
+    cluster.settle();
+    cluster.add("a");
+    cluster.health.insert(4, Health::Silent);
+    cluster.map.apply(&MapCommand::Remove { id: NodeId(3) });
+    cluster.settle();
+    assert_eq!(cluster.replicas(), [12, 12, 12, 12, 0]);
+    cluster.health.insert(4, Health::Lost);
+    cluster.settle();
+    assert_eq!((cluster.replicas()[3], cluster.replicas()[4]), (0, 12));
+}
+
+/// Symptom: the partitions had four voters, one of them dead, and the next failure stopped them.
+#[test]
+fn five_voters_do_not_become_four_while_one_is_dead() {
+    let mut cluster = Cluster::new("aaaaa", 12);
+    cluster.map.replication = 5;
+    cluster.settle();
+    cluster.map.apply(&MapCommand::Remove { id: NodeId(3) });
+    cluster.health.insert(5, Health::Silent);
+    cluster.settle();
+    assert_eq!(
+        cluster.count(|placement, node| placement.voters.contains(&node)),
+        [12; 5]
+    );
+}
+
 #[test]
 fn the_system_partition_survives_the_loss_of_any_of_three_zones() {
     for (zones, expected) in [("aabc", "abc"), ("aaabc", "abc"), ("aaabbc", "aabbc"), ("aaab", "aaab")] {
