@@ -286,21 +286,40 @@ async fn a_leadership_that_cannot_be_handed_over_stays_and_the_reason_is_returne
     assert_eq!(run(&mut cluster.at(&["status"])).await.status.code(), Some(0));
 }
 
+/// The system partition gets its fifth voter only after a removal is complete.
+async fn five_vote_everywhere(cluster: &Cluster) {
+    until("all partitions have five voters", async || {
+        let list = stdout(&cluster.run_kapu(&["partition", "list"]).await);
+        let has_five = |line: &str| line.split(", ").filter(|member| !member.contains('(')).count() == 5;
+        (list.contains("system") && list.lines().skip(1).all(has_five)).then_some(())
+    })
+    .await;
+}
+
 /// Symptom: a node that was off while all other nodes were replaced, and then moved, could not return. Cause: it knew
 /// none of the members, and the members knew only its old address. Fix: with `--join` it gets their addresses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_returns_to_a_cluster_whose_other_nodes_were_all_replaced() {
     let mut cluster = Cluster::start_with_flags(4, &["--replication", "5"]).await;
     cluster.kill(NodeId(3));
-    for id in [5, 6, 7] {
+    for id in 5..=8 {
         let id = cluster.add(id, NodeId(1));
         cluster.up_to_date(id).await;
     }
-    for id in [NodeId(1), NodeId(2), NodeId(4)] {
-        cluster.remove(id).await;
-    }
+    cluster.remove(NodeId(1)).await;
+    cluster.remove(NodeId(2)).await;
+    five_vote_everywhere(&cluster).await;
+    // While node 3 is down, too few nodes are left to remove a live one.
+    cluster.kill(NodeId(4));
+    until("node 4 counts as down, and is removed", async || {
+        let removal = cluster.run_kapu(&["node", "remove", "4"]).await;
+        removal.status.success().then_some(())
+    })
+    .await;
+    five_vote_everywhere(&cluster).await;
     // Without node 3 there is no majority now.
     cluster.kill(NodeId(6));
+    cluster.kill(NodeId(7));
     let member = cluster.endpoint(NodeId(5)).to_owned();
     cluster.start_joining(NodeId(3), &member);
     cluster.ready().await;
