@@ -205,7 +205,7 @@ pub const SNAPSHOT_LATE_TICKS: u32 = 6;
 pub const SNAPSHOT_ROUND_TRIP_TICKS_MAX: u32 = 10;
 /// The maximum size of a log that a new replica gets as entries. Above it, the replica gets a snapshot.
 pub const WHOLE_LOG_BYTES_MAX: u64 = 32 * 1024;
-/// The same in entries.
+/// The maximum number of entries in such a log.
 pub const WHOLE_LOG_ENTRIES_MAX: u64 = 256;
 /// The maximum number of snapshot messages that a replica requests between two ticks. This limits the network bandwidth
 /// of a transfer.

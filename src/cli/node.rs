@@ -50,8 +50,8 @@ To replace a dead node, start a new one with
 the dead one. If the new node has no vote yet, it gets one after that.
 
 The removal is refused if the remaining nodes would have no majority that replies and can
-store entries. That of a live node is also refused if other nodes are down, and fewer than
---replication would work. If that happens during the removal, it waits.
+store entries. While other nodes are down, a live node is removed only if at least as many
+nodes as --replication still work. If too many nodes fail during a removal, it waits.
 
 Exits with 0 when all partitions have removed the node, with 1 if the removal is refused, and
 with 69 if it sees no progress for the time of --timeout. After a timeout the removal

@@ -115,7 +115,9 @@ pub fn wrong_path(path: &str) -> Problem {
 pub async fn wrong_method(method: http::Method) -> Problem {
     Problem::new(
         Kind::WrongMethod,
-        format!("this path does not accept {method}; the header Allow names its methods, and /openapi.json all calls"),
+        format!(
+            "this path does not accept {method}; the header Allow names its methods. /openapi.json describes all calls"
+        ),
     )
 }
 

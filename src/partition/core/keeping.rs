@@ -120,11 +120,8 @@ impl Core {
 
     /// After a restart, the size of older entries is unknown, so their number and the size of the state count too.
     fn has_large_log(&self) -> bool {
-        self.raft
-            .log()
-            .surplus(limits::WHOLE_LOG_ENTRIES_MAX, limits::WHOLE_LOG_BYTES_MAX)
-            > Index(0)
-            || self.machine.bytes() as u64 > limits::WHOLE_LOG_BYTES_MAX
+        let (entries_max, bytes_max) = (limits::WHOLE_LOG_ENTRIES_MAX, limits::WHOLE_LOG_BYTES_MAX);
+        self.raft.log().surplus(entries_max, bytes_max) > Index(0) || self.machine.bytes() as u64 > bytes_max
     }
 
     /// Starts to install a completely received snapshot, if it is still needed. Until that is done, the partition
