@@ -223,8 +223,7 @@ impl ClusterMap {
         let system = self.system();
         let mut voters = self.placement(system).voters.clone();
         voters.retain(|voter| *voter != id);
-        let has_keys = self.partitions_on(id).any(|partition| partition != system);
-        if self.leaving.get(&id) != Some(&since) || has_keys || voters.is_empty() {
+        if self.leaving.get(&id) != Some(&since) || self.has_keys_on(id) || voters.is_empty() {
             return false;
         }
         self.leaving.remove(&id);

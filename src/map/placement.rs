@@ -96,6 +96,11 @@ impl ClusterMap {
             .filter_map(move |(partition, placement)| placement.contains(node).then_some(partition))
     }
 
+    /// Whether `node` is in a placement other than that of the system partition.
+    pub(super) fn has_keys_on(&self, node: NodeId) -> bool {
+        self.partitions_on(node).any(|partition| partition != self.system())
+    }
+
     /// Whether `node` is a member that is neither drained nor being removed.
     #[must_use]
     pub fn takes_replicas(&self, node: NodeId) -> bool {

@@ -203,8 +203,9 @@ impl<'a> Planner<'a> {
     fn replace_voter(&self, partition: PartitionId, placement: &Placement) -> Option<Vec<NodeId>> {
         let voters = &placement.voters;
         let is_stalled = |node| placement.incoming.contains(&node) && self.nodes[&node].health >= Health::Silent;
-        // The system partition keeps a node until its removal is complete, so that the removal can be cancelled.
-        let is_leaving = |node| partition != self.map.system() && self.map.leaving.contains_key(&node);
+        let is_system = partition == self.map.system();
+        // The vote in the system partition moves last, so that the removal can be cancelled until then.
+        let is_leaving = |node| self.map.leaving.contains_key(&node) && !(is_system && self.map.has_keys_on(node));
         // A live voter cannot move if the others need it for a majority. The move would only block other moves.
         let is_live = |node: &&NodeId| self.nodes[node].health == Health::Live;
         let live = voters.iter().filter(is_live).count();
@@ -218,8 +219,8 @@ impl<'a> Planner<'a> {
             if !(is_lost || is_stalled(old) || is_leaving(old) || self.map.draining.contains(&old)) {
                 continue;
             }
-            // Only an operator can leave a partition with fewer voters.
-            let blocks_removal = is_leaving(old)
+            // Only an operator can leave a partition with fewer voters. In the system partition, `Forget` does that.
+            let blocks_removal = is_leaving(old) && !is_system
                 || is_stalled(old)
                     && placement
                         .outgoing
@@ -227,13 +228,12 @@ impl<'a> Planner<'a> {
                         .chain(voters)
                         .any(|node| !self.map.stays(*node));
             // A drain does not wait for a dead node to become the fifth voter of the system partition.
-            let blocks_drain =
-                partition == self.map.system() && voters.len() == REPLICATION_MAX && self.map.draining.contains(&old);
+            let blocks_drain = is_system && voters.len() == REPLICATION_MAX && self.map.draining.contains(&old);
             let may_shrink = blocks_drain || (blocks_removal && voters.len() > 1 && !self.removals_wait);
-            // A dead voter can block a running move, so its replacement ignores `NODE_MOVES_MAX`.
-            let is_urgent = placement.is_moving() && self.nodes[&old].health != Health::Live;
+            // A dead voter can block a running move, and all nodes have the data of the system partition.
+            let ignores_limit = is_system || placement.is_moving() && self.nodes[&old].health != Health::Live;
             match self.best_target(placement, Some(old)) {
-                Some(new) if is_urgent || !self.nodes[&new].is_busy() => {
+                Some(new) if ignores_limit || !self.nodes[&new].is_busy() => {
                     return Some(replaced(voters, old, Some(new)));
                 }
                 Some(_) => return None,

@@ -70,19 +70,17 @@ fn report_lost(node: &NodeHandle, known: &mut BTreeSet<NodeId>) {
 
 async fn check(node: &NodeHandle, is_new_leader: bool) -> Result<(), AdminError> {
     let (map, directory) = (node.map(), &node.0.directory);
-    let commands: Vec<_> = wanted(node, &map)
-        .into_iter()
-        .filter(|command| changes(&map, command))
-        .collect();
+    let is_needed = |command: &MapCommand| changes(&map, command);
+    let mut commands = Vec::from_iter(wanted(node, &map).into_iter().filter(is_needed));
+    let all_live = || map.nodes.keys().all(|id| node.is_live(*id));
+    if commands.is_empty() && (!is_new_leader || all_live()) {
+        commands.extend(plan(&map, &directory.reports(), |node| directory.health(node)));
+        // The plan comes first: it gives the vote of such a node in the system partition to another node.
+        let removals = map.leaving.iter().map(|(&id, &since)| MapCommand::Forget { id, since });
+        commands.extend(removals.filter(is_needed));
+    }
     for command in &commands {
         node.change_map(command).await?;
-    }
-    let all_live = || map.nodes.keys().all(|id| node.is_live(*id));
-    if commands.is_empty()
-        && (!is_new_leader || all_live())
-        && let Some(command) = plan(&map, &directory.reports(), |node| directory.health(node))
-    {
-        node.change_map(&command).await?;
     }
     Ok(())
 }
@@ -94,7 +92,7 @@ fn changes(map: &ClusterMap, command: &MapCommand) -> bool {
     after.revision > map.revision
 }
 
-/// All changes that the map needs, as far as this node knows. Most of them are usually in the map already.
+/// What the map should say about the nodes, as far as this node knows. Most of it is usually in the map already.
 fn wanted(node: &NodeHandle, map: &ClusterMap) -> Vec<MapCommand> {
     if !map.is_founded() {
         let founders = node.0.roster.members();
@@ -104,13 +102,11 @@ fn wanted(node: &NodeHandle, map: &ClusterMap) -> Vec<MapCommand> {
     let said = node.0.roster.reported().into_iter().chain([own]);
     let news = said.filter(|(id, said)| map.nodes.get(id).is_some_and(|known| known != said));
     let updates = news.map(|(id, node)| MapCommand::Update { id, node });
-    let removals = map.leaving.iter().map(|(&id, &since)| MapCommand::Forget { id, since });
     let level = map.lowest_level();
     // A node that is down may return with its old version. A forgotten node may still vote in the system partition.
     let is_settled =
         map.nodes.keys().all(|id| node.is_live(*id)) && node.0.roster.members().keys().eq(map.nodes.keys());
     updates
-        .chain(removals)
         .chain((level > map.level && is_settled).then_some(MapCommand::Raise { level }))
         .collect()
 }

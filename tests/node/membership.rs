@@ -35,6 +35,26 @@ async fn a_fourth_node_joins_and_the_leader_leaves() {
     cluster.close().await;
 }
 
+/// Symptom: a removal took a vote from the system partition, and another node got it only later. With three voters in
+/// three zones, a failure in between stopped all changes of the cluster.
+#[tokio::test]
+async fn a_removed_node_hands_over_its_vote_in_the_system_partition() {
+    let cluster = Cluster::start(6).await;
+    let (spare, leaving) = (cluster.handle(1), NodeId(2));
+    let voters = || spare.map().placements.last().unwrap().voters.clone();
+    eventually(|| spare.map().is_founded()).await;
+    assert!(voters().contains(&leaving) && !voters().contains(&spare.id()));
+    let watch = async {
+        eventually(|| !voters().contains(&leaving)).await;
+        assert_eq!(voters().len(), 5);
+    };
+    let administrator = cluster.administrator();
+    let ((), removed) = tokio::join!(watch, administrator.remove_node(leaving));
+    removed.unwrap();
+    assert_eq!(cluster.node(leaving.0).failed().await, NodeFailure::Removed);
+    cluster.close().await;
+}
+
 /// Ids were assigned in each partition separately, so one of two such nodes never joined some partitions.
 #[tokio::test]
 async fn nodes_that_join_at_the_same_time_get_ids_of_their_own_and_all_vote() {

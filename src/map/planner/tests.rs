@@ -411,3 +411,15 @@ fn a_lost_node_loses_its_vote_before_one_that_is_being_removed() {
         "{voters:?}"
     );
 }
+
+#[test]
+fn the_vote_of_a_leaving_node_in_the_system_partition_moves_last_and_stays_in_its_zone() {
+    let mut cluster = Cluster::new("aabc", 12);
+    let voters = |cluster: &Cluster| BTreeSet::from_iter(cluster.map.placements[12].voters.iter().map(|node| node.0));
+    let (id, spare) = if voters(&cluster).contains(&1) { (1, 2) } else { (2, 1) };
+    cluster.map.apply(&MapCommand::Remove { id: NodeId(id) });
+    for (completes, voter) in [(false, id), (true, spare)] {
+        cluster.run(completes);
+        assert_eq!(voters(&cluster), [voter, 3, 4].into());
+    }
+}
