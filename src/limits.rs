@@ -75,8 +75,8 @@ pub const TOLERANT_VOTERS_MIN: usize = 3;
 pub const PARTITION_MEMBERS_MAX: usize = 2 * REPLICATION_MAX;
 /// The maximum length of the name of a zone, in bytes.
 pub const ZONE_BYTES_MAX: usize = 32;
-/// The maximum number of replicas that move to one node at the same time. Others wait, except for the repairs of
-/// partitions that are moving already.
+/// The maximum number of replicas that move to one node at the same time. Others wait, except for the repairs of the
+/// system partition, and of partitions that are moving already.
 pub const NODE_MOVES_MAX: usize = 16;
 /// The maximum number of partitions that one command of the cluster map moves, or marks as moved. While this number of
 /// partitions is moving, no further move begins only to balance the load.

@@ -57,12 +57,12 @@ pub fn plan(map: &ClusterMap, reports: &[Option<Report>], health: impl Fn(NodeId
     };
     let moved = led().filter(|(_, placement, report)| placement.is_moving() && report.placed == placement.revision);
     let moved: Vec<_> = moved.map(|(partition, ..)| partition).take(MOVES_MAX).collect();
-    // One move of a busy partition saves many moves of others.
-    let mut busiest_first: Vec<_> = led().collect();
-    busiest_first.sort_by_key(|(.., report)| Reverse(report.load));
+    // The system partition comes first, because all moves need it. One move of a busy partition saves many others.
+    let mut in_order: Vec<_> = led().collect();
+    in_order.sort_by_key(|(partition, _, report)| (*partition != map.system(), Reverse(report.load)));
     let mut changes = BTreeMap::new();
     for rule in [Planner::repair, Planner::balance_voters, Planner::balance_leader] {
-        for &(partition, placement, _) in &busiest_first {
+        for &(partition, placement, _) in &in_order {
             if changes.len() < MOVES_MAX
                 && !changes.contains_key(&partition)
                 && moved.binary_search(&partition).is_err()
@@ -202,46 +202,65 @@ impl<'a> Planner<'a> {
 
     fn replace_voter(&self, partition: PartitionId, placement: &Placement) -> Option<Vec<NodeId>> {
         let voters = &placement.voters;
-        let is_stalled = |node| placement.incoming.contains(&node) && self.nodes[&node].health >= Health::Silent;
-        let is_system = partition == self.map.system();
-        // The vote in the system partition moves last, so that the removal can be cancelled until then.
-        let is_leaving = |node| self.map.leaving.contains_key(&node) && !(is_system && self.map.has_keys_on(node));
-        // A live voter cannot move if the others need it for a majority. The move would only block other moves.
-        let is_live = |node: &&NodeId| self.nodes[node].health == Health::Live;
-        let live = voters.iter().filter(is_live).count();
-        let has_spare = live == voters.len() || live > voters.len() / 2 + 1;
-        let dead_first = voters
-            .iter()
-            .filter(|node| !is_live(node))
-            .chain(voters.iter().filter(|node| has_spare && is_live(node)));
-        for &old in dead_first {
-            let is_lost = self.nodes[&old].health == Health::Lost;
-            if !(is_lost || is_stalled(old) || is_leaving(old) || self.map.draining.contains(&old)) {
-                continue;
-            }
-            // Only an operator can leave a partition with fewer voters. In the system partition, `Forget` does that.
-            let blocks_removal = is_leaving(old) && !is_system
-                || is_stalled(old)
-                    && placement
-                        .outgoing
-                        .iter()
-                        .chain(voters)
-                        .any(|node| !self.map.stays(*node));
-            // A drain does not wait for a dead node to become the fifth voter of the system partition.
-            let blocks_drain = is_system && voters.len() == REPLICATION_MAX && self.map.draining.contains(&old);
-            let may_shrink = blocks_drain || (blocks_removal && voters.len() > 1 && !self.removals_wait);
-            // A dead voter can block a running move, and all nodes have the data of the system partition.
-            let ignores_limit = is_system || placement.is_moving() && self.nodes[&old].health != Health::Live;
+        let movable = self.movable(voters).into_iter();
+        for old in movable.filter(|old| self.must_move(partition, placement, *old)) {
+            // Two moves ignore `NODE_MOVES_MAX`. One of the system partition copies no data. One from a dead voter may
+            // be needed to end a running move.
+            let ignores_limit = partition == self.map.system() || (placement.is_moving() && !self.is_live(old));
             match self.best_target(placement, Some(old)) {
                 Some(new) if ignores_limit || !self.nodes[&new].is_busy() => {
                     return Some(replaced(voters, old, Some(new)));
                 }
                 Some(_) => return None,
-                None if may_shrink => return Some(replaced(voters, old, None)),
+                None if self.may_shrink(partition, placement, old) => return Some(replaced(voters, old, None)),
                 None => {}
             }
         }
         None
+    }
+
+    /// The voters that can move now, the dead ones first. A live one cannot if the others need it for a majority. Its
+    /// move would only block other moves.
+    fn movable(&self, voters: &[NodeId]) -> Vec<NodeId> {
+        let (live, mut movable): (Vec<_>, Vec<_>) = voters.iter().partition(|node| self.is_live(**node));
+        if live.len() == voters.len() || live.len() > voters.len() / 2 + 1 {
+            movable.extend(live);
+        }
+        movable
+    }
+
+    fn must_move(&self, partition: PartitionId, placement: &Placement, voter: NodeId) -> bool {
+        // The vote in the system partition moves last, so that a removal can be cancelled until then.
+        let has_turn = || partition != self.map.system() || !self.map.has_keys_on(voter);
+        self.nodes[&voter].health == Health::Lost
+            || self.is_stalled(placement, voter)
+            || self.map.draining.contains(&voter)
+            || (!self.map.stays(voter) && has_turn())
+    }
+
+    /// Whether `old` may lose its vote although no other node gets it. Only a removal or a drain allows that.
+    fn may_shrink(&self, partition: PartitionId, placement: &Placement, old: NodeId) -> bool {
+        let (voters, is_system) = (&placement.voters, partition == self.map.system());
+        // A drain does not wait for a dead node to become the fifth voter of the system partition.
+        let blocks_drain = is_system && voters.len() == REPLICATION_MAX && self.map.draining.contains(&old);
+        // In the system partition, `MapCommand::Forget` drops the vote of a leaving node.
+        let is_leaving = !is_system && !self.map.stays(old);
+        let serves_removal = placement
+            .outgoing
+            .iter()
+            .chain(voters)
+            .any(|node| !self.map.stays(*node));
+        let blocks_removal = is_leaving || (serves_removal && self.is_stalled(placement, old));
+        blocks_drain || (blocks_removal && voters.len() > 1 && !self.removals_wait)
+    }
+
+    fn is_live(&self, node: NodeId) -> bool {
+        self.nodes[&node].health == Health::Live
+    }
+
+    /// Whether `node` is the silent target of a running move.
+    fn is_stalled(&self, placement: &Placement, node: NodeId) -> bool {
+        placement.incoming.contains(&node) && self.nodes[&node].health >= Health::Silent
     }
 
     /// The voters after a move to another zone, or to a node with less load.

@@ -18,7 +18,8 @@ use crate::types::NodeId;
 
 /// The interval between two checks of the map.
 const PAUSE: Duration = Duration::from_millis(200);
-/// A new leader plans when all nodes are live, or after this number of election timeouts: it may have been cut off.
+/// A new leader plans moves and completes removals when all nodes are live, or after this number of election timeouts:
+/// it may have been cut off.
 const TIMEOUTS_BEFORE_MOVES: u32 = 4;
 /// It waits at least this long, because peers try to connect again only once a second.
 const PATIENCE_MIN: Duration = Duration::from_millis(1_200);
@@ -75,9 +76,11 @@ async fn check(node: &NodeHandle, is_new_leader: bool) -> Result<(), AdminError>
     let all_live = || map.nodes.keys().all(|id| node.is_live(*id));
     if commands.is_empty() && (!is_new_leader || all_live()) {
         commands.extend(plan(&map, &directory.reports(), |node| directory.health(node)));
-        // The plan comes first: it gives the vote of such a node in the system partition to another node.
-        let removals = map.leaving.iter().map(|(&id, &since)| MapCommand::Forget { id, since });
-        commands.extend(removals.filter(is_needed));
+        // `Forget` drops the vote of a node in the system partition. The planner may first move it to another node.
+        if !commands.iter().any(|command| command.places(map.system())) {
+            let removals = map.leaving.iter().map(|(&id, &since)| MapCommand::Forget { id, since });
+            commands.extend(removals.filter(is_needed));
+        }
     }
     for command in &commands {
         node.change_map(command).await?;

@@ -38,20 +38,26 @@ async fn a_fourth_node_joins_and_the_leader_leaves() {
 /// Symptom: a removal took a vote from the system partition, and another node got it only later. With three voters in
 /// three zones, a failure in between stopped all changes of the cluster.
 #[tokio::test]
-async fn a_removed_node_hands_over_its_vote_in_the_system_partition() {
-    let cluster = Cluster::start(6).await;
-    let (spare, leaving) = (cluster.handle(1), NodeId(2));
-    let voters = || spare.map().placements.last().unwrap().voters.clone();
-    eventually(|| spare.map().is_founded()).await;
-    assert!(voters().contains(&leaving) && !voters().contains(&spare.id()));
-    let watch = async {
-        eventually(|| !voters().contains(&leaving)).await;
-        assert_eq!(voters().len(), 5);
+async fn removed_nodes_hand_over_their_votes_in_the_system_partition() {
+    let cluster = Cluster::start(7).await;
+    let (node, leaving) = (cluster.handle(1), [5, 6].map(NodeId));
+    eventually(|| node.map().is_founded()).await;
+    let leaving_voters = || {
+        let voters = node.map().placements.last().unwrap().voters.clone();
+        assert_eq!(voters.len(), 5, "{voters:?}");
+        leaving.iter().filter(|id| voters.contains(id)).count()
     };
+    assert_eq!(leaving_voters(), 2);
     let administrator = cluster.administrator();
-    let ((), removed) = tokio::join!(watch, administrator.remove_node(leaving));
-    removed.unwrap();
-    assert_eq!(cluster.node(leaving.0).failed().await, NodeFailure::Removed);
+    let remove = async |id| {
+        administrator.remove_node(id).await.unwrap();
+        assert_eq!(cluster.node(id.0).failed().await, NodeFailure::Removed);
+    };
+    tokio::join!(
+        eventually(|| leaving_voters() == 0),
+        remove(leaving[0]),
+        remove(leaving[1])
+    );
     cluster.close().await;
 }
 
