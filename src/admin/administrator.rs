@@ -145,9 +145,9 @@ impl Administrator {
             match self.administer(AdminRequest::Remove(node, step), |_| true).await {
                 Ok(AdminReply::Removable { of }) => Ok(of),
                 Ok(_) => Err(wrong_reply()),
-                // A check changes nothing.
+                // A check changes nothing, so a lost reply is a definite failure.
                 Err(AdminError::Unknown(why)) => Err(AdminError::NotNow(format!(
-                    "a partition has not checked the removal: {why}. `kapu status` shows whether all have a leader"
+                    "partition {partition} has not checked the removal: {why}. `kapu status` shows whether it has a leader"
                 ))),
                 Err(error) => Err(error),
             }

@@ -87,7 +87,7 @@ impl Entrance {
     pub fn proxy(&self) -> Proxy {
         let port = &*self.port;
         let env = ClientEnv {
-            caller: Arc::new(OwnNode(self.clone())),
+            caller: Arc::new(ProxyCaller(self.clone())),
             clock: Arc::clone(&self.port.options.clock),
             spawn: Arc::clone(&port.options.spawn),
             seed: port
@@ -363,9 +363,9 @@ impl Entrance {
 }
 
 /// The transport of the client in [`Entrance::proxy`]. Its only endpoint is this node, which forwards the requests.
-struct OwnNode(Entrance);
+struct ProxyCaller(Entrance);
 
-impl AdminCaller for OwnNode {
+impl AdminCaller for ProxyCaller {
     fn status(&self, _: &str, _: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
         let mut status = self.0.port.backend.status();
         status.nodes.clear();
@@ -373,7 +373,7 @@ impl AdminCaller for OwnNode {
     }
 }
 
-impl Caller for OwnNode {
+impl Caller for ProxyCaller {
     fn finds_leader(&self) -> bool {
         true
     }
@@ -388,6 +388,7 @@ impl Caller for OwnNode {
         let (entrance, timeout) = (self.0.clone(), timeout_for_node(timeout));
         Box::pin(async move {
             Ok(match request {
+                // The proxy sends these only to give up what it has requested itself.
                 Request::Command(
                     Command::Leave { .. }
                     | Command::Unlock {

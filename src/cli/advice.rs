@@ -31,16 +31,18 @@ fn needed_nodes(view: &ClusterView) -> Option<String> {
 }
 
 /// Names the nodes that an election or a removal waits for.
-pub fn awaited_nodes(view: &ClusterView) -> Option<String> {
+pub fn about_missing_nodes(view: &ClusterView) -> Option<String> {
     needed_nodes(view).or_else(|| waiting_removal(view))
 }
 
 /// Says why a removal does not advance. The usual advice, to remove a dead node, would also complete this removal.
+///
+/// The condition is that of [`crate::map::ClusterMap::missing_targets`], with the nodes that reply to this program.
 fn waiting_removal(view: &ClusterView) -> Option<String> {
     let leaving = view.members().find(|info| info.is_leaving)?.node;
     let others = view.members().filter(|info| !info.is_leaving && !info.is_draining);
     let (working, missing): (Vec<_>, Vec<_>) = others.map(|info| info.node).partition(|node| is_working(view, *node));
-    (working.len() < view.statuses().next()?.replication as usize && !missing.is_empty()).then(|| {
+    (working.len() < view.replication()? && !missing.is_empty()).then(|| {
         let missing = list_nodes(&missing);
         format!(
             "the removal of node {leaving} waits until node {missing} works again. If node {missing} will not return, remove it too. \
@@ -156,7 +158,7 @@ pub fn zones(view: &ClusterView) -> Option<String> {
 
 /// Warns of partitions that the next failure stops, although the replication is higher.
 pub fn few_voters(view: &ClusterView) -> Option<String> {
-    let needed = (view.statuses().next()?.replication as usize).min(TOLERANT_VOTERS_MIN);
+    let needed = view.replication()?.min(TOLERANT_VOTERS_MIN);
     let partitions = name_partitions(view, |replica| replica.membership.voters().count() < needed)?;
     Some(format!(
         "fewer than {needed} voters in {partitions}, so one more failure can stop locks; start or add nodes until {needed} are running, and wait for their replicas"
@@ -165,7 +167,7 @@ pub fn few_voters(view: &ClusterView) -> Option<String> {
 
 /// Warns if a cluster survives one failure, but fewer than its replication promises.
 pub fn few_nodes(view: &ClusterView) -> Option<String> {
-    let (replication, nodes) = (view.statuses().next()?.replication as usize, view.members().count());
+    let (replication, nodes) = (view.replication()?, view.members().count());
     (TOLERANT_VOTERS_MIN..replication).contains(&nodes).then(|| format!(
         "the replication is {replication}, but there are only {nodes} nodes, so the partitions have fewer replicas; add nodes, or lower --replication"
     ))
@@ -184,7 +186,7 @@ fn name_partitions(view: &ClusterView, matches: impl Fn(&PartitionStatus) -> boo
 
 /// Warns if the cluster has enough nodes to survive a failure, but too few replicas.
 fn low_replication(view: &ClusterView) -> Option<String> {
-    let replication = view.statuses().next()?.replication as usize;
+    let replication = view.replication()?;
     let is_low = (1..TOLERANT_VOTERS_MIN).contains(&replication) && view.members().count() >= TOLERANT_VOTERS_MIN;
     is_low.then(|| format!(
         "the replication is {replication}, so the failure of one node stops partitions; restart the nodes one by one with --replication {TOLERANT_VOTERS_MIN}"
@@ -252,7 +254,7 @@ pub fn growing_partitions(view: &ClusterView) -> Option<String> {
     let takers = view
         .members()
         .filter(|info| info.takes_replicas() && view.has_replied(info.node));
-    let wanted = takers.count().min(view.statuses().next()?.replication as usize);
+    let wanted = takers.count().min(view.replication()?);
     let partitions = name_partitions(view, |replica| replica.membership.voters().count() < wanted)?;
     Some(format!(
         "new replicas of {partitions} have no vote yet; do not stop a node now. `kapu node list` shows the progress"

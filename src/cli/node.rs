@@ -50,8 +50,8 @@ To replace a dead node, start a new one with
 the dead one. If the new node has no vote yet, it gets one after that.
 
 The removal is refused if the remaining nodes would have no majority that replies and can
-store entries. While other nodes are down, a live node is removed only if at least as many
-nodes as --replication still work. If too many nodes fail during a removal, it waits.
+store entries. If other nodes are down, the removal of a live node needs --replication
+working nodes besides that node. If fewer remain during the removal, the removal waits.
 
 Exits with 0 when all partitions have removed the node, with 1 if the removal is refused, and
 with 69 if it sees no progress for the time of --timeout. After a timeout the removal
@@ -128,7 +128,7 @@ pub async fn run_node(
             check_leaders(&view)?;
             let list = NodeList::of(&view);
             output.print(&list)?;
-            let about_dead = advice::awaited_nodes(&view).or_else(|| list.advice(&view));
+            let about_dead = advice::about_missing_nodes(&view).or_else(|| list.advice(&view));
             about_dead.iter().chain(&advice::about_placement(&view)).for_each(note);
             Ok(Exit::Yes)
         }
@@ -215,8 +215,10 @@ async fn check_and_begin_removal(client: &Client, node: NodeId, view: &ClusterVi
             "node {node} is live and will be removed permanently. `kapu node keep {node}` cancels the removal until it is complete"
         ));
     }
-    if let Some(other) = view.members().find(|info| info.is_leaving) {
-        note(format_args!("node {} is being removed too", other.node));
+    if let Some(other) = view.members().find(|info| info.is_leaving).map(|info| info.node) {
+        note(format_args!(
+            "node {other} is being removed too; `kapu node keep {other}` cancels that removal"
+        ));
     }
     Ok(())
 }

@@ -85,7 +85,7 @@ fn problems(view: &ClusterView) -> Vec<String> {
 /// Advice that does not fail `--check`.
 fn hints(view: &ClusterView) -> impl Iterator<Item = String> {
     let hints = [
-        advice::awaited_nodes(view),
+        advice::about_missing_nodes(view),
         advice::about_placement(view),
         advice::memory_limits(view),
         advice::upgrade(view),

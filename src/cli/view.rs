@@ -278,6 +278,12 @@ impl ClusterView {
         partitions.map(|replica| replica.partition).collect()
     }
 
+    /// The number of replicas that each partition with keys should have.
+    #[must_use]
+    pub fn replication(&self) -> Option<usize> {
+        Some(self.statuses().next()?.replication as usize)
+    }
+
     /// The partition of the cluster map.
     #[must_use]
     pub fn system(&self) -> Option<PartitionId> {

@@ -278,7 +278,8 @@ impl Forwarder {
         timeout: Duration,
     ) -> Result<Outcome, RequestError> {
         let partition = request.partition(self.node().partitions());
-        // `timeout` is 3/4 of the time of the client. So after `patience`, 1/16 is left for the error to reach it.
+        // `timeout` is 3/4 of the timeout of the client, and this node waits 5/4 of `timeout`. That leaves 1/16 of the
+        // client's timeout to send the error.
         let patience = timeout.saturating_add(timeout / 4);
         if leader == self.node().id() {
             return tokio::select! {
