@@ -125,7 +125,7 @@ impl Administrator {
     ///
     /// # Errors
     /// [`AdminError`] when the cluster refuses the node, or when the timeout has passed; then it contains the reason
-    /// why the last attempt failed.
+    /// why the last attempt failed. If any attempt of a change may take effect, it is [`AdminError::Unknown`].
     pub async fn admit(&self, id: Option<NodeId>, node: MapNode) -> Result<Admission, AdminError> {
         let request = AdminRequest::Admit { id, node };
         match self.administer(request, |_| true).await? {
@@ -145,8 +145,7 @@ impl Administrator {
             match self.administer(AdminRequest::Remove(node, step), |_| true).await {
                 Ok(AdminReply::Removable { of }) => Ok(of),
                 Ok(_) => Err(wrong_reply()),
-                // A check changes nothing, so a lost reply is a definite failure.
-                Err(AdminError::Unknown(why)) => Err(AdminError::NotNow(format!(
+                Err(AdminError::Unreachable(why)) => Err(AdminError::Unreachable(format!(
                     "partition {partition} has not checked the removal: {why}. `kapu status` shows whether it has a leader"
                 ))),
                 Err(error) => Err(error),
@@ -189,7 +188,10 @@ impl Administrator {
     pub async fn remove_node(&self, node: NodeId) -> Result<(), AdminError> {
         self.check_removal(node).await?;
         self.begin_removal(node).await?;
-        self.await_removal(node).await
+        self.await_removal(node).await.map_err(|error| match error {
+            AdminError::Refused(_) => error,
+            _ => AdminError::Unknown(format!("the removal of node {node} has begun, and continues: {error}")),
+        })
     }
 
     /// Starts to move all replicas away from a node, which stays a member.
@@ -259,20 +261,25 @@ impl Administrator {
         let started = self.clock.now_with_suspend();
         let mut endpoints = self.endpoints.iter().cycle();
         let mut hinted: Option<String> = None;
+        let mut may_take_effect = false;
         loop {
             let is_hinted = hinted.is_some();
             let endpoint = hinted.take().or_else(|| endpoints.next().cloned());
             let endpoint = endpoint.expect("an administrator has an endpoint");
             let left = self.timeout.saturating_sub(self.passed(started));
-            let (request, timeout) = (request.clone(), left.min(ADMIN_TIMEOUT_MAX));
-            let attempt = self.caller.administer(&endpoint, self.cluster, request, timeout);
+            let timeout = left.min(ADMIN_TIMEOUT_MAX);
+            let attempt = self
+                .caller
+                .administer(&endpoint, self.cluster, request.clone(), timeout);
             let why = match attempt.await {
                 Ok(reply) if is_enough(&reply) => return Ok(reply),
                 Ok(_) => {
                     hinted = Some(endpoint);
                     AdminError::NotNow("it was started and is not complete yet".to_owned())
                 }
-                Err(error) if !error.is_retryable() => return Err(error),
+                Err(AdminError::Unknown(reason)) if !request.is_change() => {
+                    AdminError::Unreachable(format!("the request to {endpoint} failed: {reason}"))
+                }
                 Err(AdminError::Unreachable(reason)) if is_hinted => AdminError::Unreachable(format!(
                     "the leader does not answer at its client address {endpoint}: {reason}. If the address is wrong, stop that node, and repeat the \
                      command when another node leads"
@@ -285,9 +292,10 @@ impl Administrator {
                     error
                 }
             };
-            if self.passed(started) + PAUSE >= self.timeout {
-                return Err(why);
+            if !why.is_retryable() || self.passed(started) + PAUSE >= self.timeout {
+                return Err(if may_take_effect { after_lost_reply(why) } else { why });
             }
+            may_take_effect |= matches!(why, AdminError::Unknown(_));
             self.clock.sleep(PAUSE).await;
         }
     }
@@ -299,6 +307,15 @@ impl Administrator {
 
 pub(super) fn wrong_reply() -> AdminError {
     AdminError::Unknown("the node sent a reply of the wrong kind".to_owned())
+}
+
+/// The result of a change whose earlier attempt may take effect. Only a refusal shows that it has not: a leader accepts
+/// a change that it has made already.
+fn after_lost_reply(last: AdminError) -> AdminError {
+    match last {
+        AdminError::Unknown(_) | AdminError::Refused(_) | AdminError::NoPartition(..) => last,
+        _ => AdminError::Unknown(format!("an attempt got no reply, and a later one failed: {last}")),
+    }
 }
 
 /// The endpoint for the next attempt, if the error determines it: the leader that it names, or the same node after "not
@@ -317,6 +334,7 @@ fn next_endpoint(asked: &str, error: &AdminError) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use std::future::{pending, ready};
+    use std::sync::Mutex;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
@@ -365,5 +383,52 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_single_endpoint_gets_several_requests() {
         assert!(finds_status_through(&["refuses once"]).await);
+    }
+
+    /// Fails first with `first`, and then always with `later`.
+    struct Failing {
+        first: Mutex<Option<AdminError>>,
+        later: AdminError,
+    }
+
+    impl AdminCaller for Failing {
+        fn administer(
+            &self,
+            _: &str,
+            _: ClusterId,
+            _: AdminRequest,
+            _: Duration,
+        ) -> BoxFuture<'static, Result<AdminReply, AdminError>> {
+            let first = self.first.lock().unwrap().take();
+            Box::pin(ready(Err(first.unwrap_or_else(|| self.later.clone()))))
+        }
+
+        fn status(&self, _: &str, _: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
+            Box::pin(pending())
+        }
+    }
+
+    async fn error_of(step: RemovalStep, first: &AdminError, later: &AdminError) -> AdminError {
+        let (first, later) = (Mutex::new(Some(first.clone())), later.clone());
+        let administrator = Administrator::new(Arc::new(Failing { first, later }), paused::clock(), vec!["a".into()]);
+        let request = AdminRequest::Remove(NodeId(4), step);
+        administrator.administer(request, |_| true).await.unwrap_err()
+    }
+
+    /// Symptom: `kapu node remove` said that the request had no effect, but the node was removed. Cause: the reply was
+    /// lost, and the retries found no node.
+    #[tokio::test(start_paused = true)]
+    async fn a_change_with_a_lost_reply_stays_unknown_until_the_leader_replies() {
+        let [lost, cut, refused] = [AdminError::Unknown, AdminError::Unreachable, AdminError::Refused];
+        let [lost, cut, refused] = [lost, cut, refused].map(|error| error("why".to_owned()));
+        for step in [RemovalStep::Begin, RemovalStep::Drain, RemovalStep::Cancel] {
+            assert!(matches!(error_of(step, &lost, &cut).await, AdminError::Unknown(_)));
+            assert!(matches!(error_of(step, &cut, &cut).await, AdminError::Unreachable(_)));
+            assert_eq!(error_of(step, &lost, &refused).await, refused);
+        }
+        for later in [&lost, &cut] {
+            let error = error_of(RemovalStep::Watch, &lost, later).await;
+            assert!(matches!(error, AdminError::Unreachable(_)), "{error}");
+        }
     }
 }

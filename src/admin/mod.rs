@@ -33,6 +33,20 @@ pub enum AdminRequest {
     Backup(BackupStep),
 }
 
+impl AdminRequest {
+    /// Whether the request changes the cluster. If not, a lost reply leaves nothing unknown.
+    const fn is_change(&self) -> bool {
+        match self {
+            Self::Admit { .. }
+            | Self::Remove(_, RemovalStep::Begin | RemovalStep::Cancel | RemovalStep::Drain)
+            | Self::TransferLeader(..) => true,
+            Self::Remove(_, RemovalStep::Check(_) | RemovalStep::Watch | RemovalStep::WatchDrain)
+            | Self::Status(_)
+            | Self::Backup(_) => false,
+        }
+    }
+}
+
 /// The steps of a removal, in order. All except the first are executed by the leader of the system partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RemovalStep {

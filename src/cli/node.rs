@@ -55,7 +55,8 @@ working nodes besides that node. If fewer remain during the removal, the removal
 
 Exits with 0 when all partitions have removed the node, with 1 if the removal is refused, and
 with 69 if it sees no progress for the time of --timeout. After a timeout the removal
-continues: leave the node running. `kapu node keep ID` cancels the removal.")]
+continues: leave the node running. `kapu node keep ID` cancels the removal.
+Exits with 70 if it is not known whether the removal has begun.")]
     Remove {
         /// The id of the node
         #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
@@ -68,7 +69,7 @@ The node stays a member, and still answers clients. `kapu node keep ID` gives it
 need not drain it first.
 
 Exits with 0 when the node has no vote left, with 1 if there are too few other nodes, and with 69 if it sees no \
-progress for the time of --timeout. The draining then continues.")]
+progress for the time of --timeout. The draining then continues. Exits with 70 if it is not known whether it has begun.")]
     Drain {
         /// The id of the node
         #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
@@ -80,7 +81,8 @@ progress for the time of --timeout. The draining then continues.")]
         after_help = "Example:
   kapu node keep 2
 
-The node gets its share of the replicas again. Exits with 1 if its removal is complete."
+The node gets its share of the replicas again. Exits with 1 if its removal is complete, and with 70 if the result is \
+not known."
     )]
     Keep {
         /// The id of the node
@@ -279,11 +281,12 @@ impl From<AdminError> for Failure {
             AdminError::NotLeader(_) | AdminError::NotNow(_) | AdminError::Unreachable(_) => Exit::Unreachable,
             AdminError::Unknown(_) => Exit::Unknown,
         };
-        let is_leaderless = matches!(&error, AdminError::NotLeader(error) if error.leader.is_none());
-        let advice = if is_leaderless {
-            ". `kapu status` shows the nodes that reply. If most nodes are lost for good, see `kapu recover --help`"
-        } else {
-            ""
+        let advice = match &error {
+            AdminError::NotLeader(error) if error.leader.is_none() => {
+                ". `kapu status` shows the nodes that reply. If most nodes are lost for good, see `kapu recover --help`"
+            }
+            AdminError::Unknown(_) => ". Repeat the command, or check the result with `kapu node list`",
+            _ => "",
         };
         Self::new(exit, format_args!("{error}{advice}"))
     }
