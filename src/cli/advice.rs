@@ -51,6 +51,19 @@ fn waiting_removal(view: &ClusterView) -> Option<String> {
     })
 }
 
+/// Names the other voters in the partitions of `node` that do not work. The move of a live voter may wait for them.
+pub fn missing_voters(view: &ClusterView, node: NodeId) -> Option<String> {
+    let shared = view.leaders().filter(|(_, replica)| replica.membership.has_vote(node));
+    let voters = shared.flat_map(|(_, replica)| replica.membership.voters());
+    let missing = BTreeSet::from_iter(voters.filter(|voter| *voter != node && !is_working(view, *voter)));
+    (!missing.is_empty()).then(|| {
+        format!(
+            "node {} does not work, and votes in the same partitions. Repair it, remove it, or wait for --replace-after",
+            list_nodes(&missing)
+        )
+    })
+}
+
 /// Whether `node` replies to this program, and reports no problem.
 fn is_working(view: &ClusterView, node: NodeId) -> bool {
     view.status(node).is_some_and(|status| status.trouble().is_none())

@@ -280,3 +280,11 @@ fn a_hidden_node_is_named_unless_it_is_drained() {
         assert_eq!(hidden_nodes(&view).is_none(), is_drained);
     }
 }
+
+/// Symptom: a removal waited for a dead voter, and the command said only "no answer in time".
+#[test]
+fn a_stalled_move_names_the_other_voters_that_do_not_work() {
+    let named = |node| missing_voters(&view(Role::Leader, [""; 3]), NodeId(node));
+    assert!(named(3).unwrap().starts_with("node 2 does not work"));
+    assert_eq!(named(4), None, "node 4 has no vote");
+}

@@ -79,7 +79,7 @@ pub async fn await_moves(
             Some(News::Moved) => note(left),
             Some(News::Copying) => note(format_args!("{left}; data is being copied")),
             Some(News::Stalled) => {
-                let why = match advice::about_missing_nodes(&view) {
+                let why = match advice::about_missing_nodes(&view).or_else(|| advice::missing_voters(&view, node)) {
                     Some(why) => why,
                     None => {
                         let administrator = client.administrator().with_timeout(PROGRESS_EVERY);
