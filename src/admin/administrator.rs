@@ -1,6 +1,7 @@
 //! The caller's side of the administration: sends a change to the leader, and retries until it is done.
 //!
-//! All changes are idempotent, so a retry sends the same change again, whatever the result of the attempt before.
+//! A retry sends the same change again, because changes are idempotent. The exception is a transfer of leadership to
+//! any node: it is not repeated after a lost reply.
 
 use std::fmt;
 use std::sync::Arc;
@@ -292,10 +293,11 @@ impl Administrator {
                     error
                 }
             };
-            if !why.is_retryable() || self.passed(started) + PAUSE >= self.timeout {
+            may_take_effect |= matches!(why, AdminError::Unknown(_));
+            let may_repeat = why.is_retryable() && (request.is_idempotent() || !may_take_effect);
+            if !may_repeat || self.passed(started) + PAUSE >= self.timeout {
                 return Err(if may_take_effect { after_lost_reply(why) } else { why });
             }
-            may_take_effect |= matches!(why, AdminError::Unknown(_));
             self.clock.sleep(PAUSE).await;
         }
     }
@@ -309,11 +311,11 @@ pub(super) fn wrong_reply() -> AdminError {
     AdminError::Unknown("the node sent a reply of the wrong kind".to_owned())
 }
 
-/// The result of a change whose earlier attempt may take effect. Only a refusal shows that it has not: a leader accepts
-/// a change that it has made already.
+/// The result of a change with an attempt that may take effect. Even a refusal is not final: that attempt may arrive
+/// later, when the reason is gone.
 fn after_lost_reply(last: AdminError) -> AdminError {
     match last {
-        AdminError::Unknown(_) | AdminError::Refused(_) | AdminError::NoPartition(..) => last,
+        AdminError::Unknown(_) | AdminError::NoPartition(..) => last,
         _ => AdminError::Unknown(format!("an attempt got no reply, and a later one failed: {last}")),
     }
 }
@@ -408,23 +410,36 @@ mod tests {
         }
     }
 
-    async fn error_of(step: RemovalStep, first: &AdminError, later: &AdminError) -> AdminError {
+    fn failing(first: &AdminError, later: &AdminError) -> Administrator {
         let (first, later) = (Mutex::new(Some(first.clone())), later.clone());
-        let administrator = Administrator::new(Arc::new(Failing { first, later }), paused::clock(), vec!["a".into()]);
+        Administrator::new(Arc::new(Failing { first, later }), paused::clock(), vec!["a".into()])
+    }
+
+    async fn error_of(step: RemovalStep, first: &AdminError, later: &AdminError) -> AdminError {
         let request = AdminRequest::Remove(NodeId(4), step);
-        administrator.administer(request, |_| true).await.unwrap_err()
+        failing(first, later).administer(request, |_| true).await.unwrap_err()
+    }
+
+    /// Symptom: after a lost reply, the retry moved the leadership back to the node that should give it away.
+    #[tokio::test(start_paused = true)]
+    async fn a_transfer_to_any_node_is_not_repeated_after_a_lost_reply() {
+        let (lost, later) = (AdminError::Unknown("lost".into()), AdminError::NotNow("later".into()));
+        for (to, is_repeated) in [(None, false), (Some(NodeId(2)), true)] {
+            let error = failing(&lost, &later).transfer_leader(PartitionId(0), to).await;
+            assert_eq!(error != Err(lost.clone()), is_repeated);
+        }
     }
 
     /// Symptom: `kapu node remove` said that the request had no effect, but the node was removed. Cause: the reply was
-    /// lost, and the retries found no node.
+    /// lost, and the retries found no node. Or a retry was refused, and the first attempt arrived later.
     #[tokio::test(start_paused = true)]
-    async fn a_change_with_a_lost_reply_stays_unknown_until_the_leader_replies() {
+    async fn a_change_with_a_lost_reply_stays_unknown() {
         let [lost, cut, refused] = [AdminError::Unknown, AdminError::Unreachable, AdminError::Refused];
         let [lost, cut, refused] = [lost, cut, refused].map(|error| error("why".to_owned()));
         for step in [RemovalStep::Begin, RemovalStep::Drain, RemovalStep::Cancel] {
             assert!(matches!(error_of(step, &lost, &cut).await, AdminError::Unknown(_)));
-            assert!(matches!(error_of(step, &cut, &cut).await, AdminError::Unreachable(_)));
-            assert_eq!(error_of(step, &lost, &refused).await, refused);
+            assert!(matches!(error_of(step, &lost, &refused).await, AdminError::Unknown(_)));
+            assert_eq!(error_of(step, &cut, &refused).await, refused);
         }
         for later in [&lost, &cut] {
             let error = error_of(RemovalStep::Watch, &lost, later).await;

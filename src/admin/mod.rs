@@ -13,7 +13,7 @@ use crate::map::MapNode;
 use crate::status::NodeStatus;
 use crate::types::{ClusterId, NodeId, PartitionId};
 
-/// A request that only one node can execute, usually the leader of a partition. All requests are idempotent.
+/// A request that only one node can execute, usually the leader of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminRequest {
     /// Adds a node to the cluster. Executed by the leader of the system partition.
@@ -34,6 +34,11 @@ pub enum AdminRequest {
 }
 
 impl AdminRequest {
+    /// Whether a second execution changes nothing more.
+    const fn is_idempotent(&self) -> bool {
+        !matches!(self, Self::TransferLeader(_, None))
+    }
+
     /// Whether the request changes the cluster. If not, a lost reply leaves nothing unknown.
     const fn is_change(&self) -> bool {
         match self {
