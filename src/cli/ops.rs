@@ -200,7 +200,7 @@ async fn wait_in_line(
     mut earlier: Earlier,
 ) -> Result<Outcome, ClientError> {
     let deadline = SystemClock.now_with_suspend().saturating_add(wait);
-    let mut last = None;
+    let (mut last, mut may_have_place) = (None, false);
     loop {
         let left = deadline.saturating_sub(SystemClock.now_with_suspend());
         if left.is_zero()
@@ -211,14 +211,19 @@ async fn wait_in_line(
                 owner: waiting.owner,
                 hold: HoldId::Acquisition(waiting.acquisition),
             };
-            // If this fails, its place ends with the ttl.
-            let _ = client.request(Request::Command(leave)).await;
+            if let Err(error) = client.request(Request::Command(leave)).await
+                && may_have_place
+            {
+                let last = format!("cannot leave the line, so the owner may still get the lock: {error}");
+                return Err(ClientError::Unknown { last });
+            }
             return match outcome {
                 Ok(Outcome::Waiting { holder, .. }) => Ok(Outcome::Busy(holder)),
                 outcome => outcome,
             };
         }
         let outcome = client.request_in_line(&waiting, left, &mut earlier).await;
+        may_have_place |= matches!(outcome, Ok(Outcome::Waiting { .. }) | Err(ClientError::Unknown { .. }));
         match &outcome {
             Ok(Outcome::Waiting { .. }) => {}
             Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => SystemClock.sleep(BUSY_PAUSE.min(left)).await,
@@ -302,7 +307,7 @@ pub async fn unlock(args: UnlockArgs, client: &Client, output: Output) -> Result
         owner: args.owner.clone(),
         hold: HoldId::Any,
     };
-    let outcome = client.request(Request::Command(command)).await?;
+    let outcome = client.free_named_hold(command).await?;
     if outcome == Outcome::InvalidOwner
         && let Ok(Some(holder)) = client.holder(args.name.as_str()).await
     {

@@ -8,6 +8,7 @@ use kapu::clock::Clock;
 use kapu::env::Spawn;
 use kapu::limits;
 use kapu::lock::Outcome;
+use kapu::types::FencingToken;
 
 use super::cluster::Health;
 use super::*;
@@ -429,19 +430,30 @@ fn a_lock_that_was_freed_by_force_opens_when_the_work_has_stopped() {
     }
 }
 
-/// Symptom: `force_release` returned false although its first attempt had ended the hold.
-#[test]
-fn a_forced_release_whose_first_reply_was_lost_has_succeeded() {
+/// Forces the release of a held lock, with its token plus `error`. The first reply is lost.
+fn force_with_lost_reply(error: u64) -> Result<bool, ClientError> {
     let (mut executor, cluster, client) = setup();
     cluster.apply(&try_lock("a", "other", 600_000));
-    let (_, token) = cluster.holder("a").unwrap();
+    let token = FencingToken(cluster.holder("a").unwrap().1.0 + error);
     cluster.lock().faults.reply_lost = 100;
     let (sender, results) = std::sync::mpsc::channel();
     let force = async move { sender.send(client.force_release("a", token).await).unwrap() };
     executor.world.spawn("operator", Box::pin(force));
     executor.run_for(ms(100));
-    assert!(cluster.holder("a").is_none());
+    assert_eq!(cluster.holder("a").is_none(), error == 0);
     cluster.lock().faults.reply_lost = 0;
     executor.run_for(ms(20_000));
-    assert_eq!(results.try_recv().unwrap(), Ok(true));
+    results.try_recv().unwrap()
+}
+
+/// Symptom: `force_release` returned false although its first attempt had ended the hold.
+#[test]
+fn a_forced_release_whose_first_reply_was_lost_has_succeeded() {
+    assert_eq!(force_with_lost_reply(0), Ok(true));
+}
+
+/// Symptom: `kapu force-release` with a mistyped token said "unlocked", but the lock was still held.
+#[test]
+fn a_forced_release_that_finds_another_hold_after_a_lost_reply_is_unknown() {
+    assert!(matches!(force_with_lost_reply(1), Err(ClientError::Unknown { .. })));
 }

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 use super::*;
 use crate::admin::AdminCaller;
 use crate::client::{CallOptions, Caller, ClientEnv};
-use crate::clock::BoxFuture;
+use crate::clock::{BoxFuture, paused};
 use crate::env::TokioSpawn;
-use crate::error::CallError;
+use crate::error::{CallError, RequestError};
 use crate::status::NodeStatus;
 
 fn answer(outcome: Outcome) -> Answer {
@@ -127,7 +127,7 @@ fn busy_not_held_and_wrong_owner_are_a_no_and_the_rest_a_yes() {
     assert!(no.into_iter().all(|outcome| !answer(outcome).yes));
 }
 
-/// A node that gives these outcomes in turn, and records the requests.
+/// A node that gives these outcomes in turn, then refuses all requests, and records them.
 struct Script {
     outcomes: Vec<Outcome>,
     requests: Mutex<Vec<Request>>,
@@ -148,10 +148,27 @@ impl Caller for Script {
         _: Duration,
     ) -> BoxFuture<'static, Result<Outcome, CallError>> {
         let mut requests = self.requests.lock().unwrap();
-        let outcome = self.outcomes[requests.len()].clone();
+        let outcome = self.outcomes.get(requests.len()).cloned();
         requests.push(request);
-        Box::pin(async { Ok(outcome) })
+        Box::pin(async { outcome.ok_or(CallError::Request(RequestError::Expired)) })
     }
+}
+
+fn scripted(outcomes: Vec<Outcome>) -> (Arc<Script>, Client) {
+    let requests = Mutex::default();
+    let script = Arc::new(Script { outcomes, requests });
+    let env = ClientEnv {
+        caller: script.clone(),
+        clock: paused::clock(),
+        spawn: Arc::new(TokioSpawn),
+        seed: 1,
+    };
+    (script, Client::new(env, ["node:1"]).unwrap())
+}
+
+fn wanted() -> Acquire {
+    let (name, owner) = (Resource::new("a").unwrap(), Owner::new(b"me").unwrap());
+    Acquire::new(name, owner, TTL_MS, AcquisitionId::default())
 }
 
 const TTL_MS: u64 = 1_000;
@@ -172,21 +189,10 @@ async fn lose_first_grant(is_new_owner: bool, between: &[Outcome]) -> Vec<Reques
         expires_in_ms: TTL_MS,
         waiters: 0,
     };
-    let script = Arc::new(Script {
-        outcomes: [&[locked(1), Outcome::InvalidOwner], between, &[locked(2), extended]].concat(),
-        requests: Mutex::default(),
-    });
-    let env = ClientEnv {
-        caller: script.clone(),
-        clock: Arc::new(SystemClock),
-        spawn: Arc::new(TokioSpawn),
-        seed: 1,
-    };
-    let client = Client::new(env, ["node:1"]).unwrap();
-    let (name, owner) = (Resource::new("a").unwrap(), Owner::new(b"me").unwrap());
+    let (script, client) = scripted([&[locked(1), Outcome::InvalidOwner], between, &[locked(2), extended]].concat());
     let wanted = Acquire {
         lock_delay_ms: 60_000,
-        ..Acquire::new(name, owner, TTL_MS, AcquisitionId::default())
+        ..wanted()
     };
     let outcome = take(&client, wanted, is_new_owner, AcquisitionId(5), Duration::MAX).await;
     assert_eq!(outcome, Ok(locked(2)));
@@ -202,14 +208,28 @@ fn unlocked_holds(requests: &[Request]) -> Vec<HoldId> {
 }
 
 /// Symptom: the command ended with `invalid_owner` although its wait had just begun.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_new_owner_frees_a_grant_that_has_ended_and_waits_on() {
     let requests = lose_first_grant(true, &[Outcome::Unlocked]).await;
     assert_eq!(unlocked_holds(&requests), [HoldId::Token(FencingToken(1))]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_given_owner_waits_on_and_keeps_the_delay_of_its_first_hold() {
     let requests = lose_first_grant(false, &[]).await;
     assert_eq!(unlocked_holds(&requests), []);
+}
+
+/// Symptom: the command said "busy", but its place in the line got the lock later, for an owner that nobody knew.
+#[tokio::test(start_paused = true)]
+async fn a_wait_that_cannot_leave_its_line_is_unknown() {
+    let wait = async |outcomes: &[Outcome]| {
+        let (_, client) = scripted(outcomes.to_vec());
+        wait_in_line(&client, wanted(), Duration::ZERO, Earlier::default()).await
+    };
+    let (ahead, holder) = (0, holder());
+    let (busy, waiting) = (Outcome::Busy(holder.clone()), Outcome::Waiting { ahead, holder });
+    assert_eq!(wait(&[waiting.clone(), Outcome::InvalidOwner]).await, Ok(busy));
+    assert!(matches!(wait(&[waiting]).await, Err(ClientError::Unknown { .. })));
+    assert!(wait(&[]).await.unwrap_err().is_definite(), "it never had a place");
 }
