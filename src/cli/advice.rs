@@ -39,14 +39,19 @@ pub fn about_missing_nodes(view: &ClusterView) -> Option<String> {
 ///
 /// The condition is that of [`crate::map::ClusterMap::missing_targets`], with the nodes that reply to this program.
 fn waiting_removal(view: &ClusterView) -> Option<String> {
-    let leaving = view.members().find(|info| info.is_leaving)?.node;
+    let leaving = Vec::from_iter(view.members().filter(|info| info.is_leaving).map(|info| info.node));
+    let keep = match leaving[..] {
+        [] => return None,
+        [node] => format!("`kapu node keep {node}`"),
+        _ => "`kapu node keep` for each of them".to_owned(),
+    };
     let others = view.members().filter(|info| !info.is_leaving && !info.is_draining);
     let (working, missing): (Vec<_>, Vec<_>) = others.map(|info| info.node).partition(|node| is_working(view, *node));
     (working.len() < view.replication()? && !missing.is_empty()).then(|| {
-        let missing = list_nodes(&missing);
+        let (leaving, missing) = (list_nodes(&leaving), list_nodes(&missing));
         format!(
             "the removal of node {leaving} waits until node {missing} works again. If node {missing} will not return, remove it too. \
-             That also completes the removal of node {leaving}, unless you first run `kapu node keep {leaving}`"
+             That also completes the removal of node {leaving}, unless you first run {keep}"
         )
     })
 }

@@ -24,7 +24,7 @@ pub enum Exit {
     Usage,
     /// 69: no node was reachable within `--timeout`, or the cluster was overloaded. The request did not take effect.
     Unreachable,
-    /// 70: the request was sent, and it is not known whether it takes effect.
+    /// 70: the request was sent, and it is not known whether, or when, it takes effect.
     Unknown,
     /// 74: a running node failed.
     NodeFailed,

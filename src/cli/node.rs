@@ -53,10 +53,10 @@ The removal is refused if the remaining nodes would have no majority that replie
 store entries. If other nodes are down, the removal of a live node needs --replication
 working nodes besides that node. If fewer remain during the removal, the removal waits.
 
-Exits with 0 when all partitions have removed the node, with 1 if the removal is refused, and
-with 69 if it sees no progress for the time of --timeout. After a timeout the removal
-continues: leave the node running. `kapu node keep ID` cancels the removal.
-Exits with 70 if it is not known whether the removal has begun.")]
+Exits with 0 when the node is removed, also if it was removed before; with 1 if the removal is
+refused or cancelled; and with 69 if it could not begin. Exits with 70 if it may have begun, or
+if it makes no progress for the time of --timeout. The removal then continues: leave the node
+running, and repeat the command. `kapu node keep ID` cancels the removal.")]
     Remove {
         /// The id of the node
         #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
@@ -68,8 +68,9 @@ Exits with 70 if it is not known whether the removal has begun.")]
 The node stays a member, and still answers clients. `kapu node keep ID` gives it replicas again. To remove a node, you \
 need not drain it first.
 
-Exits with 0 when the node has no vote left, with 1 if there are too few other nodes, and with 69 if it sees no \
-progress for the time of --timeout. The draining then continues. Exits with 70 if it is not known whether it has begun.")]
+Exits with 0 when the node has no vote left, with 1 if there are too few other nodes, and with 69 if the draining \
+could not begin. Exits with 70 if it may have begun, or if it makes no progress for the time of --timeout. The draining \
+then continues.")]
     Drain {
         /// The id of the node
         #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
@@ -285,7 +286,7 @@ impl From<AdminError> for Failure {
             AdminError::NotLeader(error) if error.leader.is_none() => {
                 ". `kapu status` shows the nodes that reply. If most nodes are lost for good, see `kapu recover --help`"
             }
-            AdminError::Unknown(_) => ". Repeat the command, or check the result with `kapu node list`",
+            AdminError::Unknown(_) => ". `kapu node list` and `kapu partition list` show the current state",
             _ => "",
         };
         Self::new(exit, format_args!("{error}{advice}"))

@@ -47,7 +47,7 @@ def test_a_removal_waits_for_a_target_that_has_just_failed(tmp_path):
         first, second, leaving, target = cluster.nodes
         remove_node_3_while_node_4_dies(cluster)
         endpoints = ["--endpoints", second.address]
-        poll(lambda: WAITS in kapu("node", "remove", 3, "--timeout=1s", *endpoints, code=69))
+        poll(lambda: WAITS in kapu("node", "remove", 3, "--timeout=1s", *endpoints, code=70))
         poll(lambda: WAITS in kapu("node", "list", *endpoints))
         assert "node 4" in kapu("node", "remove", 1, *endpoints, code=1)
 
@@ -65,7 +65,7 @@ def test_a_removal_that_has_begun_is_not_reported_as_refused(tmp_path):
         poll(lambda: "1, 3, 4" in kapu("partition", "list", "--endpoints", cluster.addresses[1]))
         remove_node_3_while_node_4_dies(cluster)
         remove = ["node", "remove", 3, "--timeout=1s", "--endpoints", cluster.addresses[1]]
-        poll(lambda: WAITS in kapu(*remove, code=69))
+        poll(lambda: WAITS in kapu(*remove, code=70))
 
 
 def restart_with_replication(cluster, replication):

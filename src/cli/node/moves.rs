@@ -83,12 +83,14 @@ pub async fn await_moves(
                     Some(why) => why,
                     None => {
                         let administrator = client.administrator().with_timeout(PROGRESS_EVERY);
-                        let why = administrator.check_removal(node).await.err().unwrap_or(error);
+                        // Only a refusal explains why a partition needs the node.
+                        let refusal = administrator.check_removal(node).await.err();
+                        let why = refusal.filter(|why| !why.is_retryable()).unwrap_or(error);
                         format!("{why}. `kapu node list` shows whether the other nodes reply")
                     }
                 };
                 let message = format!("{left}; {why}. The {what} continues; `kapu node keep {node}` cancels it");
-                return Err(Failure::new(Exit::Unreachable, advice::with_troubles(message, &view)));
+                return Err(Failure::new(Exit::Unknown, advice::with_troubles(message, &view)));
             }
         }
         last = Some(now);
