@@ -51,20 +51,19 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
     }
     let mut page = Page::of(&view);
     page.shows_all = args.replicas;
-    output.print(&page)?;
-    let mut problems = problems(&view);
     if args.check {
-        problems.extend(lagging);
-        problems.extend(page.missing_nodes());
-        problems.extend((!view.is_ready()).then(|| "not all partitions have a leader".to_owned()));
+        let leaderless = (!view.is_ready()).then(|| "not all partitions have a leader".to_owned());
+        let more = [lagging, page.missing_nodes(), leaderless];
+        page.problems.extend(more.into_iter().flatten());
     }
+    output.print(&page)?;
     let prefix = if args.check { "check failed: " } else { "" };
-    problems
-        .iter()
-        .for_each(|problem| note(format_args!("{prefix}{problem}")));
+    for problem in &page.problems {
+        note(format_args!("{prefix}{problem}"));
+    }
     hints(&view).for_each(note);
     let is_well = if args.check {
-        problems.is_empty()
+        page.problems.is_empty()
     } else {
         view.is_ready()
     };
@@ -141,6 +140,8 @@ struct Page {
     partitions: usize,
     partitions_led: usize,
     replication: u32,
+    /// Sentences for people. With `--check`, the exit code is 0 only if there is none.
+    problems: Vec<String>,
     #[serde(skip)]
     leaderless: BTreeSet<u32>,
     #[serde(skip)]
@@ -219,6 +220,7 @@ impl Page {
             partitions: view.partitions().len(),
             partitions_led: view.led(),
             replication: newest.replication,
+            problems: problems(view),
             leaderless: view
                 .partitions()
                 .into_iter()
@@ -245,7 +247,7 @@ impl Page {
         };
         let missing = Vec::from_iter(self.nodes.iter().filter(is_missing).map(name)).join(", ");
         (!missing.is_empty())
-            .then(|| format!("these nodes are down, or report a problem: {missing}. The table shows why"))
+            .then(|| format!("these nodes are down, or report a problem: {missing}. The output shows why"))
     }
 
     fn node_table(&self) -> String {

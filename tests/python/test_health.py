@@ -1,5 +1,7 @@
 """Health checks and reflection. test_no_majority.py checks a node that is not ready."""
 
+import re
+
 import grpc
 import pytest
 from google.protobuf.descriptor_pool import DescriptorPool
@@ -98,3 +100,5 @@ def test_the_check_fails_if_one_node_has_a_much_longer_election_timeout(tmp_path
     with Cluster(tmp_path, ["--election-timeout", "900ms"], []) as cluster:
         output = kapu("status", "--check", "--endpoints", cluster.addresses[0], code=1)
         assert "--election-timeout is 900ms at node 1, but 400ms at node 2" in output
+        output = kapu("status", "--check", "--output=json", "--endpoints", cluster.addresses[0], code=1)
+        assert re.search(r'"problems": ?\[[^]]*"--election-timeout is 900ms', output)
