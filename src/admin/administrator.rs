@@ -296,7 +296,13 @@ impl Administrator {
             may_take_effect |= matches!(why, AdminError::Unknown(_));
             let may_repeat = why.is_retryable() && (request.is_idempotent() || !may_take_effect);
             if !may_repeat || self.passed(started) + PAUSE >= self.timeout {
-                return Err(if may_take_effect { after_lost_reply(why) } else { why });
+                // A new node must stop after a refusal. If it was admitted all the same, its next start finds that out.
+                let is_final = !why.is_retryable() && matches!(request, AdminRequest::Admit { .. });
+                return Err(if may_take_effect && !is_final {
+                    after_lost_reply(why)
+                } else {
+                    why
+                });
             }
             self.clock.sleep(PAUSE).await;
         }
@@ -315,7 +321,7 @@ pub(super) fn wrong_reply() -> AdminError {
 /// later, when the reason is gone.
 fn after_lost_reply(last: AdminError) -> AdminError {
     match last {
-        AdminError::Unknown(_) | AdminError::NoPartition(..) => last,
+        AdminError::Unknown(_) => last,
         _ => AdminError::Unknown(format!("an attempt got no reply, and a later one failed: {last}")),
     }
 }
@@ -418,6 +424,14 @@ mod tests {
     async fn error_of(step: RemovalStep, first: &AdminError, later: &AdminError) -> AdminError {
         let request = AdminRequest::Remove(NodeId(4), step);
         failing(first, later).administer(request, |_| true).await.unwrap_err()
+    }
+
+    /// Symptom: a node with a wrong id tried to join for ever, because the first endpoint lost all replies.
+    #[tokio::test(start_paused = true)]
+    async fn the_refusal_of_a_new_node_is_final() {
+        let (lost, refused) = (AdminError::Unknown("lost".into()), AdminError::Refused("no".into()));
+        let admitted = failing(&lost, &refused).admit(None, MapNode::default()).await;
+        assert_eq!(admitted, Err(refused));
     }
 
     /// Symptom: after a lost reply, the retry moved the leadership back to the node that should give it away.

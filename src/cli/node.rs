@@ -103,7 +103,7 @@ pub enum PartitionCommand {
 
 The cluster distributes the leaders over the nodes by itself. A leader that was chosen
 with this command stays until it loses the leadership. Exits with 0 when the node leads.
-After --timeout, exits with 69 if the transfer has not started, or with 70 if it may have.")]
+Otherwise exits with 69 if the transfer has not started, or with 70 if it may have.")]
     Transfer {
         /// The number of the partition, or `system`
         #[arg(value_name = "PARTITION")]
