@@ -418,3 +418,24 @@ fn after_lost_events_an_observer_reports_the_latest_holder_and_waits_for_room() 
         }
     });
 }
+
+/// Symptom: a lost attempt of `LeaseGrant` arrived after the end of the lease, and brought it back without its locks.
+#[test]
+fn a_lease_with_a_given_id_is_granted_only_after_its_lost_attempts_have_expired() {
+    let (mut executor, cluster, client) = setup();
+    let (timeout, started) = (ms(10_000), executor.world.now());
+    let proxy = proxy_of(client.with_timeout(timeout), 1);
+    cluster.lock().faults.request_lost = 100;
+    let world = executor.world.clone();
+    let heal = async move {
+        world.sleep(ms(100)).await;
+        cluster.lock().faults.request_lost = 0;
+    };
+    kapu::env::Spawn::spawn(&executor.world, "heal", Box::pin(heal));
+    let lease = executor.block_on(async move {
+        assert_eq!(proxy.create_lease_with_id(LeaseId(7), 5_000).await, Ok(true));
+        proxy.time_to_live(LeaseId(7)).await
+    });
+    assert!(executor.world.now() > started + timeout);
+    assert!(lease.unwrap().unwrap().expires_in_ms > 4_000);
+}

@@ -34,17 +34,22 @@ mod renewing;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::Semaphore;
 
-use super::Proxy;
+use super::{Proxy, stopped};
 use crate::client::{ClientError, List};
 use crate::limits;
 use crate::lock::{Acquire, Command, ListRange, Listed, Outcome, Request};
 use crate::types::{AcquisitionId, FencingToken, Info, LeaseId, Owner, PartitionId, Resource, check_ttl};
 use records::{Home, decode_link};
+
+/// The leader accepts a forwarded request for at least 100 ms, even if less of its timeout is left
+/// (`client/grpc/stream_time.rs`). COMPATIBILITY.md rounds the timeout and this margin up to 11 s.
+const EXPIRY_MARGIN: Duration = Duration::from_millis(200);
 
 /// A lease that has not ended.
 #[derive(Clone, Copy, Debug)]
@@ -112,8 +117,24 @@ impl Proxy {
 
     /// Creates a lease with this id. Returns false if it exists.
     pub async fn create_lease_with_id(&self, id: LeaseId, ttl_ms: u64) -> Result<bool, ClientError> {
-        let outcome = self.client.request(self.home_request(id, ttl_ms)?).await?;
-        Ok(granted(&outcome)?.is_some())
+        let request = self.home_request(id, ttl_ms)?;
+        loop {
+            let started = self.client.now();
+            let answer = self.client.perform(&request, self.client.timeout()).await?;
+            let is_created = granted(&answer.outcome)?.is_some();
+            if !is_created || !answer.in_doubt {
+                return Ok(is_created);
+            }
+            // As in `create_lease`, but there is no other id. The repeated request gives the lease its whole ttl again.
+            self.await_expiry_of_attempts(started).await?;
+        }
+    }
+
+    /// Waits until no leader accepts a late attempt of a request that has `started` at that time.
+    async fn await_expiry_of_attempts(&self, started: Duration) -> Result<(), ClientError> {
+        let left = (started + self.client.timeout() + EXPIRY_MARGIN).saturating_sub(self.client.now());
+        let expiry = self.client.env().clock.sleep(left);
+        self.stop.run_until_cancelled(expiry).await.ok_or_else(stopped)
     }
 
     fn home_request(&self, id: LeaseId, ttl_ms: u64) -> Result<Request, ClientError> {

@@ -6,15 +6,11 @@
 use std::time::Duration;
 
 use super::granted;
-use crate::client::proxy::{Proxy, stopped};
+use crate::client::proxy::Proxy;
 use crate::client::{ClientError, List};
 use crate::limits;
 use crate::lock::{Acquire, Command, HoldId, Holder, ListRange, Outcome, Request};
 use crate::types::{FencingToken, Info, LeaseId, Resource};
-
-/// The leader accepts a forwarded request for at least 100 ms, even if less of its timeout is left
-/// (`client/grpc/stream_time.rs`). COMPATIBILITY.md rounds the timeout and this margin up to 11 s.
-const EXPIRY_MARGIN: Duration = Duration::from_millis(200);
 
 impl Proxy {
     /// Waits in line until the lease holds the lock, and returns the token. `None` if the lease has ended. If this
@@ -92,13 +88,11 @@ impl Proxy {
         info: Info,
     ) -> Result<bool, ClientError> {
         let request = Request::Command(self.set_info(id, resource, token, info));
-        let (client, timeout) = (&self.client, self.client.timeout());
-        let expired = client.now() + timeout + EXPIRY_MARGIN;
-        let answer = client.perform(&request, timeout).await?;
+        let started = self.client.now();
+        let answer = self.client.perform(&request, self.client.timeout()).await?;
         let is_set = matches!(answer.outcome, Outcome::Extended { .. });
         if is_set && answer.in_doubt {
-            let expiry = client.env().clock.sleep(expired.saturating_sub(client.now()));
-            self.stop.run_until_cancelled(expiry).await.ok_or_else(stopped)?;
+            self.await_expiry_of_attempts(started).await?;
         }
         Ok(is_set)
     }
