@@ -17,7 +17,7 @@ pub const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 /// The state of the moves at one time.
 struct Progress {
-    /// The replicas that must still move.
+    /// The replicas that must still move. `usize::MAX` if no node replies.
     left: usize,
     /// What each node that replies has received in snapshots. A sum would fall when a node stops.
     bytes: BTreeMap<NodeId, u64>,
@@ -65,15 +65,22 @@ pub async fn await_moves(
         let moved = view
             .leaders()
             .filter(|(_, replica)| Some(replica.partition) != view.system() && !replica.membership.has_vote(node));
+        let count = view
+            .check_replies()
+            .map(|()| view.partitions().len() - moved.count())
+            .ok();
         let now = Progress {
-            left: view.partitions().len() - moved.count(),
+            left: count.unwrap_or(usize::MAX),
             bytes: view
                 .statuses()
                 .map(|status| (status.node_id, status.snapshot_bytes))
                 .collect(),
             at: SystemClock.now(),
         };
-        let left = format!("replicas left on node {node}: {}", now.left);
+        let left = match count {
+            Some(count) => format!("replicas left on node {node}: {count}"),
+            None => format!("no node replies, so node {node} may still have replicas"),
+        };
         match now.news(last.as_ref(), timeout) {
             None => continue,
             Some(News::Moved) => note(left),
