@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{note, printable};
 use crate::cli::signals::Stop;
-use crate::client::{Client, Waiting};
+use crate::client::{Client, ClientError, Waiting};
 use crate::clock::{Clock as _, SystemClock};
 use crate::limits;
 use crate::lock::{Command, HoldId, Holder, Request};
@@ -120,6 +120,24 @@ fn own_holder(holder: &Holder) -> &'static str {
 pub async fn withdraw(client: &Client, names: &[Resource], owner: &Owner, hold: HoldId, stop: Stop) -> Exit {
     free(client, names, owner, hold).await;
     stop.exit()
+}
+
+/// The result of an acquisition in a process that ends if it gets nothing. Its unlocks cannot continue in the
+/// background, so the result is unknown if one of them is not finished.
+pub async fn after_unlocks<T>(
+    client: &Client,
+    acquired: Result<Option<T>, ClientError>,
+) -> Result<Option<T>, ClientError> {
+    let reason = match &acquired {
+        Ok(None) => "a lock was not free".to_owned(),
+        Err(error) if error.is_definite() => error.to_string(),
+        _ => return acquired,
+    };
+    if client.with_timeout(WITHDRAW_MAX).flush().await.is_err() {
+        let last = format!("{reason}, and the cluster did not reply to an unlock");
+        return Err(ClientError::Unknown { last });
+    }
+    acquired
 }
 
 /// Frees locks that this process may have, because an attempt may have taken effect.

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::holder::{WITHDRAW_MAX, describe, report_waiting, withdraw};
+use crate::cli::holder::{WITHDRAW_MAX, after_unlocks, describe, report_waiting, withdraw};
 use crate::cli::output::note;
 use crate::cli::signals::Signals;
 use crate::cli::work::{self, Times, WorkArgs};
@@ -128,9 +128,9 @@ pub async fn run(args: LockArgs, client: &Client) -> Result<Exit, Failure> {
     let guards = tokio::select! {
         biased;
         stop = signals.next() => return Ok(withdraw(client, &args.names, &owner, HoldId::Any, stop).await),
-        guards = acquire.acquire() => guards.map_err(|error| refused(&args, error))?,
+        guards = acquire.acquire() => after_unlocks(client, guards).await,
     };
-    match guards {
+    match guards.map_err(|error| refused(&args, error))? {
         Some(guards) => {
             let times = Times {
                 grace: args.work.grace,

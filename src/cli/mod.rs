@@ -258,6 +258,7 @@ leases are not shown. Locks that are held already are in `kapu list`.")]
   kapu force-release demo --token 7
 
 The owner is told at once, or when it renews the lock; a client of etcd is not told.
+An owner that is cut off until its work has ended may not be told either.
 Until its work has stopped, only the fencing token protects the resource. So stop the
 owner first, if you can.")]
     ForceRelease(ops::ForceReleaseArgs),

@@ -72,6 +72,10 @@ pub struct UnlockArgs {
     /// The current owner
     #[arg(long, value_parser = parse_owner)]
     owner: Owner,
+    /// Free only the hold with this fencing token. Give it if you use the owner again: otherwise a delayed attempt can
+    /// free the next hold
+    #[arg(long, value_name = "N", value_parser = parse_token)]
+    token: Option<u64>,
 }
 
 /// Arguments of `kapu get`.
@@ -174,6 +178,10 @@ async fn take(
     let mut earlier = Earlier::default();
     // An owner that has the lock already gets its hold.
     match client.request_at_once(&wanted, &mut earlier).await {
+        Ok(Outcome::Busy(_) | Outcome::Paused { .. }) if wait.is_zero() && earlier.may_get_lock => {
+            let last = "the lock is not free, but an attempt without a reply may still get it".to_owned();
+            return Err(ClientError::Unknown { last });
+        }
         outcome if wait.is_zero() => return outcome,
         Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => {}
         Ok(outcome) if has_ended_unconfirmed(&wanted, &outcome) => {}
@@ -200,7 +208,7 @@ async fn wait_in_line(
     mut earlier: Earlier,
 ) -> Result<Outcome, ClientError> {
     let deadline = SystemClock.now_with_suspend().saturating_add(wait);
-    let (mut last, mut may_have_place) = (None, false);
+    let mut last = None;
     loop {
         let left = deadline.saturating_sub(SystemClock.now_with_suspend());
         if left.is_zero()
@@ -212,7 +220,7 @@ async fn wait_in_line(
                 hold: HoldId::Acquisition(waiting.acquisition),
             };
             if let Err(error) = client.request(Request::Command(leave)).await
-                && may_have_place
+                && earlier.may_get_lock
             {
                 let last = format!("cannot leave the line, so the owner may still get the lock: {error}");
                 return Err(ClientError::Unknown { last });
@@ -223,7 +231,6 @@ async fn wait_in_line(
             };
         }
         let outcome = client.request_in_line(&waiting, left, &mut earlier).await;
-        may_have_place |= matches!(outcome, Ok(Outcome::Waiting { .. }) | Err(ClientError::Unknown { .. }));
         match &outcome {
             Ok(Outcome::Waiting { .. }) => {}
             Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => SystemClock.sleep(BUSY_PAUSE.min(left)).await,
@@ -285,9 +292,7 @@ pub async fn extend(args: ExtendArgs, client: &Client, output: Output) -> Result
         resource: args.name.clone(),
         owner: args.owner.clone(),
         ttl_ms: millis(args.ttl),
-        hold: args
-            .token
-            .map_or(HoldId::Any, |token| HoldId::Token(FencingToken(token))),
+        hold: hold_with(args.token),
         is_final: false,
     };
     let outcome = client.request(Request::Command(command)).await?;
@@ -305,16 +310,17 @@ pub async fn unlock(args: UnlockArgs, client: &Client, output: Output) -> Result
     let command = Command::Unlock {
         resource: args.name.clone(),
         owner: args.owner.clone(),
-        hold: HoldId::Any,
+        hold: hold_with(args.token),
     };
     let outcome = client.free_named_hold(command).await?;
     if outcome == Outcome::InvalidOwner
         && let Ok(Some(holder)) = client.holder(args.name.as_str()).await
     {
         note(describe(&holder));
-        if !holder.is_lost && holder.owner.as_bytes() == args.owner.as_bytes() {
+        let may_be_meant = !holder.is_lost && args.token.is_none_or(|token| token == holder.fencing_token.0);
+        if may_be_meant && holder.owner.as_bytes() == args.owner.as_bytes() {
             note("the hold belongs to another identity; use its credentials, or `kapu force-release`");
-        } else if !holder.is_lost && holder.owner.to_string() == args.owner.to_string() {
+        } else if may_be_meant && holder.owner.to_string() == args.owner.to_string() {
             note("that owner is not a text, and is shown in hexadecimal; use `kapu force-release`");
         }
     }
@@ -331,6 +337,10 @@ pub async fn get(args: GetArgs, client: &Client, output: Output) -> Result<Exit,
     };
     let outcome = client.request(Request::Query(query)).await?;
     report(&args.name, None, outcome, output)
+}
+
+fn hold_with(token: Option<u64>) -> HoldId {
+    token.map_or(HoldId::Any, |token| HoldId::Token(FencingToken(token)))
 }
 
 fn parse_owner(text: &str) -> Result<Owner, InvalidInput> {

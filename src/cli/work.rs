@@ -264,8 +264,8 @@ async fn release(guards: LockGuards) -> bool {
         Ok(was_held) => !was_held,
         Err(error) => {
             note(format_args!(
-                "a lock could not be released: {error}. It opens when its lease and the times of --at-least and --lock-delay are over, or with \
-                 `kapu force-release --skip-delay`"
+                "a lock could not be released: {error}. It opens when its lease and --lock-delay are over, or with \
+                 `kapu force-release --skip-delay`. It is not certain that the lease covers --at-least; see `kapu get`"
             ));
             false
         }

@@ -57,6 +57,8 @@ async fn a_lock_is_taken_prolonged_seen_and_freed_with_the_promised_answers() {
     );
     let (code, wrong) = json(&cluster, &["unlock", "a", "--owner", "another owner"]).await;
     assert_eq!((code, &wrong["outcome"]), (Some(1), &"invalid_owner".into()));
+    let (code, _) = json(&cluster, &["unlock", "a", "--owner", me, "--token", "999999"]).await;
+    assert_eq!(code, Some(1));
     let (code, unlocked) = json(&cluster, &["unlock", "a", "--owner", me]).await;
     assert_eq!((code, &unlocked["outcome"]), (Some(0), &"unlocked".into()));
     for line in [

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use super::*;
 use crate::admin::AdminCaller;
+use crate::cli::holder::after_unlocks;
 use crate::client::{CallOptions, Caller, ClientEnv};
 use crate::clock::{BoxFuture, paused};
 use crate::env::TokioSpawn;
@@ -129,7 +130,7 @@ fn busy_not_held_and_wrong_owner_are_a_no_and_the_rest_a_yes() {
 
 /// A node that gives these outcomes in turn, then refuses all requests, and records them.
 struct Script {
-    outcomes: Vec<Outcome>,
+    outcomes: Vec<Result<Outcome, RequestError>>,
     requests: Mutex<Vec<Request>>,
 }
 
@@ -150,11 +151,19 @@ impl Caller for Script {
         let mut requests = self.requests.lock().unwrap();
         let outcome = self.outcomes.get(requests.len()).cloned();
         requests.push(request);
-        Box::pin(async { outcome.ok_or(CallError::Request(RequestError::Expired)) })
+        Box::pin(async {
+            outcome
+                .unwrap_or(Err(RequestError::Expired))
+                .map_err(CallError::Request)
+        })
     }
 }
 
 fn scripted(outcomes: Vec<Outcome>) -> (Arc<Script>, Client) {
+    scripted_with_errors(outcomes.into_iter().map(Ok).collect())
+}
+
+fn scripted_with_errors(outcomes: Vec<Result<Outcome, RequestError>>) -> (Arc<Script>, Client) {
     let requests = Mutex::default();
     let script = Arc::new(Script { outcomes, requests });
     let env = ClientEnv {
@@ -232,4 +241,31 @@ async fn a_wait_that_cannot_leave_its_line_is_unknown() {
     assert_eq!(wait(&[waiting.clone(), Outcome::InvalidOwner]).await, Ok(busy));
     assert!(matches!(wait(&[waiting]).await, Err(ClientError::Unknown { .. })));
     assert!(wait(&[]).await.unwrap_err().is_definite(), "it never had a place");
+}
+
+/// Symptom: the command said "busy", and its delayed first attempt got the lock later.
+#[tokio::test(start_paused = true)]
+async fn a_busy_lock_after_a_lost_attempt_is_unknown() {
+    for (first, is_unknown) in [(RequestError::Unknown("lost"), true), (RequestError::Expired, false)] {
+        let (_, client) = scripted_with_errors(vec![Err(first), Ok(Outcome::Busy(holder()))]);
+        let outcome = take(&client, wanted(), true, AcquisitionId(5), Duration::ZERO).await;
+        assert_eq!(outcome.is_err_and(|error| !error.is_definite()), is_unknown);
+    }
+}
+
+/// Symptom: `kapu lock a b` said only that `b` was not free, but `a` stayed locked.
+#[tokio::test(start_paused = true)]
+async fn an_acquisition_that_cannot_give_back_its_first_lock_is_unknown() {
+    for last in [None, Some(Outcome::Unlocked)] {
+        let is_unknown = last.is_none();
+        let (_, client) = scripted([locked(1), Outcome::Busy(holder())].into_iter().chain(last).collect());
+        let client = client.with_timeout(Duration::from_millis(100));
+        let locks = client.lock_all(["a", "b"]);
+        let acquired = locks
+            .each(|lock| lock.ttl(Duration::from_millis(TTL_MS)))
+            .acquire()
+            .await;
+        let acquired = after_unlocks(&client, acquired).await;
+        assert_eq!(acquired.is_err_and(|error| !error.is_definite()), is_unknown);
+    }
 }

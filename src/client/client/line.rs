@@ -25,6 +25,9 @@ pub(crate) struct Earlier {
     unconfirmed: Option<FencingToken>,
     /// When the current series of retryable errors began. `None` after any other result.
     outage_since: Option<Duration>,
+    /// A request has a place in the line, or an attempt was lost. Either may get the lock later.
+    #[cfg(feature = "cli")]
+    pub(crate) may_get_lock: bool,
 }
 
 impl Earlier {
@@ -161,6 +164,10 @@ impl Client {
         request: impl Future<Output = Result<Answer, ClientError>>,
     ) -> Result<Outcome, ClientError> {
         let (start, answer) = (self.now(), request.await);
+        earlier.may_get_lock |= match &answer {
+            Ok(answer) => answer.in_doubt || matches!(answer.outcome, Outcome::Waiting { .. }),
+            Err(error) => !error.is_definite(),
+        };
         let answer = earlier.note(start..self.now(), answer)?;
         let confirmed = self.confirm(wanted, answer, earlier).await;
         Ok(confirmed.map_err(may_be_held)?.outcome)
