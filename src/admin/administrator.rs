@@ -126,7 +126,8 @@ impl Administrator {
     ///
     /// # Errors
     /// [`AdminError`] when the cluster refuses the node, or when the timeout has passed; then it contains the reason
-    /// why the last attempt failed. If any attempt of a change may take effect, it is [`AdminError::Unknown`].
+    /// why the last attempt failed. If an attempt of a change may still take effect, it is [`AdminError::Unknown`].
+    /// Only the refusal of a new node is always final.
     pub async fn admit(&self, id: Option<NodeId>, node: MapNode) -> Result<Admission, AdminError> {
         let request = AdminRequest::Admit { id, node };
         match self.administer(request, |_| true).await? {
@@ -296,12 +297,9 @@ impl Administrator {
             may_take_effect |= matches!(why, AdminError::Unknown(_));
             let may_repeat = why.is_retryable() && (request.is_idempotent() || !may_take_effect);
             if !may_repeat || self.passed(started) + PAUSE >= self.timeout {
-                // A new node must stop after a refusal. If it was admitted all the same, its next start finds that out.
-                let is_final = !why.is_retryable() && matches!(request, AdminRequest::Admit { .. });
-                return Err(if may_take_effect && !is_final {
-                    after_lost_reply(why)
-                } else {
-                    why
+                return Err(match may_take_effect {
+                    true => after_lost_reply(&request, why),
+                    false => why,
                 });
             }
             self.clock.sleep(PAUSE).await;
@@ -319,9 +317,11 @@ pub(super) fn wrong_reply() -> AdminError {
 
 /// The result of a change with an attempt that may take effect. Even a refusal is not final: that attempt may arrive
 /// later, when the reason is gone.
-fn after_lost_reply(last: AdminError) -> AdminError {
+fn after_lost_reply(request: &AdminRequest, last: AdminError) -> AdminError {
     match last {
         AdminError::Unknown(_) => last,
+        // A new node must stop after a refusal. If it was admitted all the same, its next start finds that out.
+        _ if !last.is_retryable() && matches!(request, AdminRequest::Admit { .. }) => last,
         _ => AdminError::Unknown(format!("an attempt got no reply, and a later one failed: {last}")),
     }
 }
@@ -448,8 +448,8 @@ mod tests {
     /// lost, and the retries found no node. Or a retry was refused, and the first attempt arrived later.
     #[tokio::test(start_paused = true)]
     async fn a_change_with_a_lost_reply_stays_unknown() {
-        let [lost, cut, refused] = [AdminError::Unknown, AdminError::Unreachable, AdminError::Refused];
-        let [lost, cut, refused] = [lost, cut, refused].map(|error| error("why".to_owned()));
+        let kinds = [AdminError::Unknown, AdminError::Unreachable, AdminError::Refused];
+        let [lost, cut, refused] = kinds.map(|kind| kind("why".to_owned()));
         for step in [RemovalStep::Begin, RemovalStep::Drain, RemovalStep::Cancel] {
             assert!(matches!(error_of(step, &lost, &cut).await, AdminError::Unknown(_)));
             assert!(matches!(error_of(step, &lost, &refused).await, AdminError::Unknown(_)));
