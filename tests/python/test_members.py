@@ -68,6 +68,21 @@ def test_a_removal_that_has_begun_is_not_reported_as_refused(tmp_path):
         poll(lambda: WAITS in kapu(*remove, code=70))
 
 
+def test_a_removal_counts_no_replicas_if_no_node_replies(tmp_path):
+    """Symptom: the command said "replicas left on node 3: 0", which suggested that the node could be stopped."""
+    with Cluster(tmp_path, [], [], [], partitions=1) as cluster:
+        cluster.add_node("--priority", 0)
+        remove_node_3_while_node_4_dies(cluster)
+        endpoints = ["--endpoints", cluster.addresses[1]]
+        poll(lambda: WAITS in kapu("node", "list", *endpoints))
+        command = [os.environ["KAPU_BINARY"], "node", "remove", "3", "--timeout=5s", *endpoints]
+        with subprocess.Popen(command, env=environment(), stderr=subprocess.PIPE, text=True) as removal:
+            assert "replicas left on node 3: 1" in removal.stderr.readline()
+            cluster.kill()
+            assert "node 3 may still have replicas" in removal.stderr.read()
+        assert removal.returncode == 70
+
+
 def restart_with_replication(cluster, replication):
     """Returns when each partition has that number of members, and node 1 is in one of them."""
     cluster.kill()

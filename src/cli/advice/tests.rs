@@ -288,3 +288,17 @@ fn a_stalled_move_names_the_other_voters_that_do_not_work() {
     assert!(named(3).unwrap().starts_with("node 2 does not work"));
     assert_eq!(named(4), None, "node 4 has no vote");
 }
+
+/// Symptom: the advice named only one of two leaving nodes, so the other one was removed by surprise.
+#[test]
+fn a_waiting_removal_names_all_leaving_nodes() {
+    let advice = |leaving: usize| {
+        let mut status = status(3, &[(Role::Leader, 1)]);
+        status.nodes[1..=leaving]
+            .iter_mut()
+            .for_each(|info| info.is_leaving = true);
+        waiting_removal(&ClusterView::of(vec![("h3:1".to_owned(), Ok(status))])).unwrap()
+    };
+    assert!(advice(1).ends_with("removal of node 2, unless you first run `kapu node keep 2`"));
+    assert!(advice(2).ends_with("removal of node 2, 3, unless you first run `kapu node keep` for each of them"));
+}
