@@ -362,9 +362,14 @@ impl Incoming {
     /// Chooses the next size when rows arrive. As in TCP, it grows slowly and falls fast, so transfers share a link.
     fn adapt_size(&mut self) {
         self.round_trip_ticks = self.round_trip_ticks.min(self.silent_ticks);
-        let bytes = match self.silent_ticks - self.round_trip_ticks < limits::SNAPSHOT_LATE_TICKS {
-            true => self.bytes_max + limits::SNAPSHOT_ROWS_BYTES_STEP,
-            false => self.bytes_max / 2,
+        let is_late = self.silent_ticks - self.round_trip_ticks >= limits::SNAPSHOT_LATE_TICKS;
+        if is_late && self.bytes_max == limits::SNAPSHOT_ROWS_BYTES_STEP {
+            // Even the smallest message is late, so the round trip may be longer than it once seemed.
+            self.round_trip_ticks = limits::SNAPSHOT_ROUND_TRIP_TICKS_MAX.min(self.round_trip_ticks + 1);
+        }
+        let bytes = match is_late {
+            true => self.bytes_max / 2,
+            false => self.bytes_max + limits::SNAPSHOT_ROWS_BYTES_STEP,
         };
         self.bytes_max = bytes.clamp(limits::SNAPSHOT_ROWS_BYTES_STEP, limits::SNAPSHOT_ROWS_BYTES_MAX);
     }

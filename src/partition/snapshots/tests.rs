@@ -155,7 +155,7 @@ fn on_a_slow_link_the_repeated_requests_end() {
 }
 
 /// The sizes of 100 messages of one transfer, if `ticks` gives the time from a request to its rows.
-fn sizes_on_link(ticks: impl Fn(usize) -> usize) -> Vec<usize> {
+fn sizes_on_link(mut ticks: impl FnMut(usize) -> usize) -> Vec<usize> {
     let (mut snapshots, mut sizes) = (receiving(), vec![limits::SNAPSHOT_ROWS_BYTES_STEP]);
     for number in 1..100 {
         (0..ticks(sizes[number - 1])).for_each(|_| snapshots.tick());
@@ -187,6 +187,15 @@ fn the_size_of_the_messages_follows_the_link() {
 #[test]
 fn a_long_round_trip_does_not_make_the_messages_small() {
     assert_eq!(sizes_on_link(|_| 15)[15..], [limits::SNAPSHOT_ROWS_BYTES_MAX; 85]);
+}
+
+/// Symptom: with a round trip of 170 ms, a transfer was 12 times slower after a pause of the receiver. No ticks passed
+/// during the pause, so that round trip seemed short, and all later ones seemed late.
+#[test]
+fn one_short_round_trip_does_not_keep_the_messages_small() {
+    let mut ticks = [15, 15, 0].into_iter();
+    let sizes = sizes_on_link(|_| ticks.next().unwrap_or(15));
+    assert_eq!(sizes[40..], [limits::SNAPSHOT_ROWS_BYTES_MAX; 60]);
 }
 
 #[test]
