@@ -133,11 +133,21 @@ pub async fn after_unlocks<T>(
         Err(error) if error.is_definite() => error.to_string(),
         _ => return acquired,
     };
-    if client.with_timeout(WITHDRAW_MAX).flush().await.is_err() {
+    if client.flush().await.is_err() {
         let last = format!("{reason}, and the cluster did not reply to an unlock");
         return Err(ClientError::Unknown { last });
     }
     acquired
+}
+
+/// The warning of a process that did not get a lock, if one of its attempts may still get it.
+pub fn delayed_attempt(client: &Client, owner: &Owner) -> Option<String> {
+    client.has_lost_lock_attempt().then(|| {
+        format!(
+            "an attempt got no reply. If it is only delayed, owner {owner} can still get the lock, and block others \
+             until its lease ends; `kapu get` shows the holder"
+        )
+    })
 }
 
 /// Frees locks that this process may have, because an attempt may have taken effect.

@@ -6,14 +6,14 @@ use futures_util::future::join_all;
 
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::holder::{WITHDRAW_MAX, after_unlocks, describe, report_waiting, withdraw};
+use crate::cli::holder::{WITHDRAW_MAX, after_unlocks, delayed_attempt, describe, report_waiting, withdraw};
 use crate::cli::output::note;
 use crate::cli::signals::Signals;
 use crate::cli::work::{self, Times, WorkArgs};
 use crate::client::{Client, ClientError, LockBuilder};
 use crate::limits;
 use crate::lock::HoldId;
-use crate::types::{Permits, Resource};
+use crate::types::{Owner, Permits, Resource};
 
 const WAIT_DEFAULT: Duration = Duration::from_secs(10);
 
@@ -130,7 +130,7 @@ pub async fn run(args: LockArgs, client: &Client) -> Result<Exit, Failure> {
         stop = signals.next() => return Ok(withdraw(client, &args.names, &owner, HoldId::Any, stop).await),
         guards = acquire.acquire() => after_unlocks(client, guards).await,
     };
-    match guards.map_err(|error| refused(&args, error))? {
+    match guards.map_err(|error| refused(&args, &owner, error))? {
         Some(guards) => {
             let times = Times {
                 grace: args.work.grace,
@@ -140,25 +140,23 @@ pub async fn run(args: LockArgs, client: &Client) -> Result<Exit, Failure> {
             work::run(&args.work.command, guards, &mut signals, times).await
         }
         None if args.quiet => Ok(Exit::NotHad),
-        None => Err(not_had(&args, client).await),
+        None => {
+            delayed_attempt(client, &owner).iter().for_each(note);
+            Err(not_had(&args, client).await)
+        }
     }
 }
 
-fn refused(args: &LockArgs, error: ClientError) -> Failure {
+fn refused(args: &LockArgs, owner: &Owner, error: ClientError) -> Failure {
     match error {
         // A limit of the cluster is reached, so the command does not get the lock.
         ClientError::Full(full) => Failure::new(Exit::NotHad, full),
         ClientError::Unknown { .. } => {
             let (names, time) = (args.names(), args.ttl.saturating_add(args.work.lock_delay));
-            let flag = if args.work.lock_delay.is_zero() {
-                ""
-            } else {
-                " --skip-delay"
-            };
             Failure {
                 message: format!(
-                    "{error}. So {names} may stay locked for up to {time:?} although the command has not run: see `kapu get`, and free it with \
-                     `kapu force-release{flag}`"
+                    "{error}. So owner {owner} may block {names} for up to {time:?}, although the command has not run; \
+                     `kapu unlock NAME --owner {owner}` frees it"
                 ),
                 ..error.into()
             }

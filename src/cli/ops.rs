@@ -2,20 +2,21 @@
 //!
 //! 0 means yes and 1 means no. There is a third exit code if the outcome is not known.
 
-use std::time::Duration;
+mod answer;
 
-use serde::Serialize;
+use std::time::Duration;
 
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::holder::{describe, describe_process, free, withdraw};
+use crate::cli::holder::{delayed_attempt, describe, describe_process, free, withdraw};
 use crate::cli::lock::SharingArgs;
-use crate::cli::output::{Output, Report, add_field, note, printable};
+use crate::cli::output::{Output, note};
 use crate::cli::signals::Signals;
 use crate::client::{Client, ClientError, Earlier};
 use crate::clock::{Clock as _, SystemClock, millis};
-use crate::lock::{Acquire, Command, HoldId, Holder, Outcome, Query, Request};
+use crate::lock::{Acquire, Command, HoldId, Outcome, Query, Request};
 use crate::types::{AcquisitionId, FencingToken, Info, InvalidInput, LeaseId, Owner, Resource};
+use answer::Answer;
 
 /// The pause before the next request if the last one did not wait.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
@@ -156,6 +157,9 @@ pub async fn try_lock(args: TryLockArgs, client: &Client, output: Output) -> Res
         ));
     }
     let outcome = answer?;
+    if matches!(outcome, Outcome::Busy(_) | Outcome::Paused { .. }) {
+        delayed_attempt(client, &owner).iter().for_each(note);
+    }
     if outcome == Outcome::LockDoesNotExist && owner.session().is_some() {
         return Err(ClientError::NoSession(owner).into());
     }
@@ -178,10 +182,6 @@ async fn take(
     let mut earlier = Earlier::default();
     // An owner that has the lock already gets its hold.
     match client.request_at_once(&wanted, &mut earlier).await {
-        Ok(Outcome::Busy(_) | Outcome::Paused { .. }) if wait.is_zero() && earlier.may_get_lock => {
-            let last = "the lock is not free, but an attempt without a reply may still get it".to_owned();
-            return Err(ClientError::Unknown { last });
-        }
         outcome if wait.is_zero() => return outcome,
         Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => {}
         Ok(outcome) if has_ended_unconfirmed(&wanted, &outcome) => {}
@@ -214,21 +214,7 @@ async fn wait_in_line(
         if left.is_zero()
             && let Some(outcome) = last
         {
-            let leave = Command::Unlock {
-                resource: waiting.resource,
-                owner: waiting.owner,
-                hold: HoldId::Acquisition(waiting.acquisition),
-            };
-            if let Err(error) = client.request(Request::Command(leave)).await
-                && earlier.may_get_lock
-            {
-                let last = format!("cannot leave the line, so the owner may still get the lock: {error}");
-                return Err(ClientError::Unknown { last });
-            }
-            return match outcome {
-                Ok(Outcome::Waiting { holder, .. }) => Ok(Outcome::Busy(holder)),
-                outcome => outcome,
-            };
+            return leave_line(client, waiting, outcome, &earlier).await;
         }
         let outcome = client.request_in_line(&waiting, left, &mut earlier).await;
         match &outcome {
@@ -244,6 +230,32 @@ async fn wait_in_line(
             _ => return outcome,
         }
         last = Some(outcome);
+    }
+}
+
+/// Ends a wait whose last request had the result `last`.
+async fn leave_line(
+    client: &Client,
+    waiting: Acquire,
+    last: Result<Outcome, ClientError>,
+    earlier: &Earlier,
+) -> Result<Outcome, ClientError> {
+    let leave = Command::Unlock {
+        resource: waiting.resource.clone(),
+        owner: waiting.owner,
+        hold: HoldId::Acquisition(waiting.acquisition),
+    };
+    match (client.request(Request::Command(leave)).await, last) {
+        (Err(error), _) if earlier.may_get_lock => Err(ClientError::Unknown {
+            last: format!("cannot leave the line, so the owner may still get the lock: {error}"),
+        }),
+        (_, Ok(Outcome::Waiting { holder, .. })) => Ok(Outcome::Busy(holder)),
+        // The cluster replies again, for example after a change of leader.
+        (Ok(_), Err(error)) => match client.holder(waiting.resource.as_str()).await {
+            Ok(Some(holder)) => Ok(Outcome::Busy(holder)),
+            _ => Err(error),
+        },
+        (_, last) => last,
     }
 }
 
@@ -351,139 +363,6 @@ fn report(name: &Resource, owner: Option<&Owner>, outcome: Outcome, output: Outp
     let answer = Answer::of(name, owner, outcome);
     output.print(&answer)?;
     Ok(if answer.yes { Exit::Yes } else { Exit::No })
-}
-
-/// The printed form of an outcome. The owner is the current holder, if the outcome contains it.
-#[derive(Debug, Default, PartialEq, Eq, Serialize)]
-struct Answer {
-    #[serde(skip)]
-    yes: bool,
-    outcome: &'static str,
-    resource: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    owner: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    identity: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    fencing_token: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    expires_in_ms: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    slot: Option<u32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    held_for_ms: Option<u64>,
-    /// Present if the holder has lost the lock, which stays closed for `expires_in_ms`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    lost: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    holders: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    waiters: Option<u64>,
-    /// Last, because it may have spaces.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    info: Option<String>,
-}
-
-impl Answer {
-    fn of(name: &Resource, caller: Option<&Owner>, outcome: Outcome) -> Self {
-        let answer = |yes, outcome| Self {
-            yes,
-            outcome,
-            resource: name.to_string(),
-            ..Self::default()
-        };
-        let by_caller = |outcome, token: FencingToken, expires_in_ms| Self {
-            owner: caller.map(Owner::to_string),
-            fencing_token: Some(token.0),
-            expires_in_ms: Some(expires_in_ms),
-            ..answer(true, outcome)
-        };
-        match outcome {
-            Outcome::Locked {
-                fencing_token,
-                expires_in_ms,
-                slot,
-            } => Self {
-                slot: Some(slot),
-                ..by_caller("locked", fencing_token, expires_in_ms)
-            },
-            Outcome::Busy(holder) => answer(false, "busy").with(&holder),
-            Outcome::Paused { ends_in_ms } => Self {
-                expires_in_ms: Some(ends_in_ms),
-                ..answer(false, "paused")
-            },
-            Outcome::Waiting { ahead, holder } => Self {
-                waiters: Some(ahead),
-                ..answer(false, "waiting").with(&holder)
-            },
-            Outcome::Extended {
-                fencing_token,
-                expires_in_ms,
-                waiters,
-            } => Self {
-                waiters: Some(waiters),
-                ..by_caller("extended", fencing_token, expires_in_ms)
-            },
-            Outcome::Unlocked => Self {
-                owner: caller.map(Owner::to_string),
-                ..answer(true, "unlocked")
-            },
-            Outcome::Got {
-                holder,
-                holders,
-                waiters,
-            } => {
-                let outcome = if holder.is_lost { "closed" } else { "got" };
-                Self {
-                    holders: Some(holders),
-                    waiters: Some(waiters),
-                    ..answer(!holder.is_lost, outcome).with(&holder)
-                }
-            }
-            Outcome::LockDoesNotExist => answer(false, "lock_does_not_exist"),
-            Outcome::InvalidOwner => answer(false, "invalid_owner"),
-            Outcome::KeptAlive { .. }
-            | Outcome::Listed { .. }
-            | Outcome::Watched { .. }
-            | Outcome::Compacted { .. } => {
-                unreachable!("no command sends such a request")
-            }
-        }
-    }
-
-    fn with(self, holder: &Holder) -> Self {
-        Self {
-            owner: Some(holder.owner.to_string()),
-            identity: Some(holder.owner.identity().to_owned()).filter(|identity| !identity.is_empty()),
-            fencing_token: Some(holder.fencing_token.0),
-            expires_in_ms: Some(holder.expires_in_ms),
-            held_for_ms: Some(holder.held_for_ms),
-            lost: holder.is_lost.then_some(true),
-            info: Some(holder.info.as_str().to_owned()).filter(|info| !info.is_empty()),
-            ..self
-        }
-    }
-}
-
-impl Report for Answer {
-    fn text(&self) -> String {
-        let mut line = format!("{} resource={}", self.outcome, printable(&self.resource));
-        add_field(&mut line, "owner", self.owner.as_ref());
-        add_field(&mut line, "identity", self.identity.as_ref());
-        add_field(&mut line, "fencing_token", self.fencing_token);
-        add_field(&mut line, "expires_in_ms", self.expires_in_ms);
-        add_field(&mut line, "slot", self.slot);
-        add_field(&mut line, "held_for_ms", self.held_for_ms);
-        add_field(&mut line, "lost", self.lost);
-        add_field(&mut line, "holders", self.holders);
-        add_field(&mut line, "waiters", self.waiters);
-        add_field(&mut line, "info", self.info.as_deref().map(printable));
-        line + "\n"
-    }
-
-    fn token(&self) -> Option<u64> {
-        self.fencing_token.filter(|_| self.yes)
-    }
 }
 
 #[cfg(test)]

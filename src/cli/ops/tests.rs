@@ -5,10 +5,12 @@ use std::sync::{Arc, Mutex};
 use super::*;
 use crate::admin::AdminCaller;
 use crate::cli::holder::after_unlocks;
+use crate::cli::output::Report;
 use crate::client::{CallOptions, Caller, ClientEnv};
 use crate::clock::{BoxFuture, paused};
 use crate::env::TokioSpawn;
 use crate::error::{CallError, RequestError};
+use crate::lock::Holder;
 use crate::status::NodeStatus;
 
 fn answer(outcome: Outcome) -> Answer {
@@ -240,17 +242,55 @@ async fn a_wait_that_cannot_leave_its_line_is_unknown() {
     let (busy, waiting) = (Outcome::Busy(holder.clone()), Outcome::Waiting { ahead, holder });
     assert_eq!(wait(&[waiting.clone(), Outcome::InvalidOwner]).await, Ok(busy));
     assert!(matches!(wait(&[waiting]).await, Err(ClientError::Unknown { .. })));
+    let unconfirmed = Acquire {
+        ttl_ms: 2 * TTL_MS,
+        ..wanted()
+    };
+    let (_, client) = scripted(vec![locked(1)]);
+    let granted = wait_in_line(&client, unconfirmed, Duration::from_secs(60), Earlier::default()).await;
+    assert!(!granted.unwrap_err().is_definite(), "it has the lock");
     assert!(wait(&[]).await.unwrap_err().is_definite(), "it never had a place");
 }
 
-/// Symptom: the command said "busy", and its delayed first attempt got the lock later.
+/// Symptom: the command said only "busy", and its delayed first attempt got the lock later.
 #[tokio::test(start_paused = true)]
-async fn a_busy_lock_after_a_lost_attempt_is_unknown() {
-    for (first, is_unknown) in [(RequestError::Unknown("lost"), true), (RequestError::Expired, false)] {
-        let (_, client) = scripted_with_errors(vec![Err(first), Ok(Outcome::Busy(holder()))]);
+async fn a_busy_lock_after_a_lost_attempt_has_a_warning() {
+    for (first, is_lost) in [(RequestError::Unknown("lost"), true), (RequestError::Expired, false)] {
+        let script = vec![Err(first), Ok(Outcome::Busy(holder())), Ok(Outcome::InvalidOwner)];
+        let (_, client) = scripted_with_errors(script.clone());
         let outcome = take(&client, wanted(), true, AcquisitionId(5), Duration::ZERO).await;
-        assert_eq!(outcome.is_err_and(|error| !error.is_definite()), is_unknown);
+        assert_eq!(outcome, Ok(Outcome::Busy(holder())));
+        assert_eq!(delayed_attempt(&client, &wanted().owner).is_some(), is_lost);
+
+        let (_, client) = scripted_with_errors(script);
+        assert!(client.lock("a").acquire().await.unwrap().is_none());
+        assert_eq!(delayed_attempt(&client, &wanted().owner).is_some(), is_lost);
     }
+}
+
+/// Symptom: the leader hung when the wait ended. The command left the line at the next leader, but exited with 70.
+#[tokio::test(start_paused = true)]
+async fn a_wait_that_has_left_its_line_is_busy_after_a_lost_reply() {
+    let got = Outcome::Got {
+        holder: holder(),
+        holders: 1,
+        waiters: 0,
+    };
+    let (_, client) = scripted(vec![Outcome::InvalidOwner, got]);
+    let lost = Err(ClientError::Unknown { last: "lost".into() });
+    let outcome = leave_line(&client, wanted(), lost, &Earlier::default()).await;
+    assert_eq!(outcome, Ok(Outcome::Busy(holder())));
+}
+
+/// Symptom: with slow disks, `kapu lock` exited with 70 for a busy lock: it waited only a second for its unlock.
+#[tokio::test(start_paused = true)]
+async fn an_unlock_after_a_busy_lock_may_take_the_whole_timeout() {
+    let mut script = vec![Err(RequestError::Unknown("lost")), Ok(Outcome::Busy(holder()))];
+    script.extend(vec![Err(RequestError::Expired); 40]);
+    script.push(Ok(Outcome::InvalidOwner));
+    let (_, client) = scripted_with_errors(script);
+    let acquired = client.lock("a").acquire().await;
+    assert!(after_unlocks(&client, acquired).await.unwrap().is_none());
 }
 
 /// Symptom: `kapu lock a b` said only that `b` was not free, but `a` stayed locked.

@@ -1,5 +1,6 @@
 //! The attempts of one request: each is routed, sent, and repeated after a failure.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::{Answer, Client, lock};
@@ -8,7 +9,7 @@ use crate::client::router::Route;
 use crate::client::{CallOptions, ClientError};
 use crate::clock::millis;
 use crate::error::{CallError, RequestError};
-use crate::lock::{Outcome, Request};
+use crate::lock::{Command, Outcome, Request};
 
 /// The timeout of a request that waits for a lock, without the time in the line. It is short, because the program wants
 /// to know soon if the cluster does not reply. Then the request is repeated.
@@ -119,12 +120,21 @@ impl Client {
             &route.endpoint,
             lock(&self.core.router).record_failure(request, route, &error),
         );
+        if matches!(request, Request::Command(Command::Lock(_))) && !error.is_definite() {
+            self.core.has_lost_lock_attempt.store(true, Relaxed);
+        }
         let now = self.now();
         let is_not_leader = matches!(error, CallError::Request(RequestError::NotLeader(_)));
         if is_not_leader && !redirected && self.core.refresh_timer.is_due_without_leader(now) {
             self.refresh_members(endpoint, false);
         }
         retry.failed(endpoint.as_str(), error, redirected, now, &mut *lock(&self.core.rng))
+    }
+
+    /// Whether any attempt to take a lock got no reply. If it is only delayed, it can get the lock after an unlock.
+    #[cfg(feature = "cli")]
+    pub(crate) fn has_lost_lock_attempt(&self) -> bool {
+        self.core.has_lost_lock_attempt.load(Relaxed)
     }
 
     /// Replaces the reason of an error if the cluster is not founded yet, or if the count of the nodes that answer

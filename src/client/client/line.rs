@@ -25,7 +25,7 @@ pub(crate) struct Earlier {
     unconfirmed: Option<FencingToken>,
     /// When the current series of retryable errors began. `None` after any other result.
     outage_since: Option<Duration>,
-    /// A request has a place in the line, or an attempt was lost. Either may get the lock later.
+    /// A request got the lock or a place in the line, or an attempt was lost. Only an unlock ends that.
     #[cfg(feature = "cli")]
     pub(crate) may_get_lock: bool,
 }
@@ -165,7 +165,7 @@ impl Client {
     ) -> Result<Outcome, ClientError> {
         let (start, answer) = (self.now(), request.await);
         earlier.may_get_lock |= match &answer {
-            Ok(answer) => answer.in_doubt || matches!(answer.outcome, Outcome::Waiting { .. }),
+            Ok(answer) => answer.in_doubt || matches!(answer.outcome, Outcome::Waiting { .. } | Outcome::Locked { .. }),
             Err(error) => !error.is_definite(),
         };
         let answer = earlier.note(start..self.now(), answer)?;
