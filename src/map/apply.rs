@@ -220,6 +220,7 @@ impl ClusterMap {
     }
 
     fn forget(&mut self, id: NodeId, since: u64) -> bool {
+        // Leaders of earlier versions propose this while the node still votes in the system partition.
         let system = self.system();
         let mut voters = self.placement(system).voters.clone();
         voters.retain(|voter| *voter != id);

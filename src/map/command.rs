@@ -77,17 +77,6 @@ pub enum MapCommand {
     },
 }
 
-impl MapCommand {
-    /// Whether this is a [`MapCommand::Place`] that names `partition`.
-    #[must_use]
-    pub fn places(&self, partition: PartitionId) -> bool {
-        let Self::Place { moved, voters, .. } = self else {
-            return false;
-        };
-        moved.contains(&partition) || voters.iter().any(|(changed, _)| *changed == partition)
-    }
-}
-
 /// The outcome of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MapOutcome {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{ClusterMap, Health, MapNode};
+use super::{ClusterMap, Health, MapCommand, MapNode};
 use crate::limits::{REPLICATION_MAX, TOLERANT_VOTERS_MIN};
 use crate::types::{NodeId, PartitionId};
 
@@ -126,6 +126,14 @@ impl ClusterMap {
     pub fn removals_wait(&self, health: impl Fn(NodeId) -> Health) -> bool {
         let mut leaving = self.leaving.keys();
         leaving.any(|node| health(*node) != Health::Lost && !self.missing_targets(*node, &health).is_empty())
+    }
+
+    /// The commands that complete removals. A node is forgotten only when all partitions have confirmed that it has no
+    /// vote: after that, its removal cannot be cancelled, and the operator may delete its data.
+    pub fn removals_to_complete(&self) -> impl Iterator<Item = MapCommand> {
+        let is_empty = |id| self.partitions_on(id).next().is_none();
+        let leaving = self.leaving.iter().filter(move |(id, _)| is_empty(**id));
+        leaving.map(|(&id, &since)| MapCommand::Forget { id, since })
     }
 
     /// The number of voters that a partition should have, if enough nodes take replicas.

@@ -243,14 +243,12 @@ impl<'a> Planner<'a> {
         let (voters, is_system) = (&placement.voters, partition == self.map.system());
         // A drain does not wait for a dead node to become the fifth voter of the system partition.
         let blocks_drain = is_system && voters.len() == REPLICATION_MAX && self.map.draining.contains(&old);
-        // In the system partition, `MapCommand::Forget` drops the vote of a leaving node.
-        let is_leaving = !is_system && !self.map.stays(old);
         let serves_removal = placement
             .outgoing
             .iter()
             .chain(voters)
             .any(|node| !self.map.stays(*node));
-        let blocks_removal = is_leaving || (serves_removal && self.is_stalled(placement, old));
+        let blocks_removal = !self.map.stays(old) || (serves_removal && self.is_stalled(placement, old));
         blocks_drain || (blocks_removal && voters.len() > 1 && !self.removals_wait)
     }
 

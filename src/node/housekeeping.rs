@@ -18,8 +18,7 @@ use crate::types::NodeId;
 
 /// The interval between two checks of the map.
 const PAUSE: Duration = Duration::from_millis(200);
-/// A new leader plans moves and completes removals when all nodes are live, or after this number of election timeouts:
-/// it may have been cut off.
+/// A new leader plans when all nodes are live, or after this number of election timeouts: it may have been cut off.
 const TIMEOUTS_BEFORE_MOVES: u32 = 4;
 /// It waits at least this long, because peers try to connect again only once a second.
 const PATIENCE_MIN: Duration = Duration::from_millis(1_200);
@@ -71,19 +70,19 @@ fn report_lost(node: &NodeHandle, known: &mut BTreeSet<NodeId>) {
 
 async fn check(node: &NodeHandle, is_new_leader: bool) -> Result<(), AdminError> {
     let (map, directory) = (node.map(), &node.0.directory);
-    let is_needed = |command: &MapCommand| changes(&map, command);
-    let mut commands = Vec::from_iter(wanted(node, &map).into_iter().filter(is_needed));
-    let all_live = || map.nodes.keys().all(|id| node.is_live(*id));
-    if commands.is_empty() && (!is_new_leader || all_live()) {
-        commands.extend(plan(&map, &directory.reports(), |node| directory.health(node)));
-        // `Forget` drops the vote of a node in the system partition. The planner may first move it to another node.
-        if !commands.iter().any(|command| command.places(map.system())) {
-            let removals = map.leaving.iter().map(|(&id, &since)| MapCommand::Forget { id, since });
-            commands.extend(removals.filter(is_needed));
-        }
-    }
+    let commands: Vec<_> = wanted(node, &map)
+        .into_iter()
+        .filter(|command| changes(&map, command))
+        .collect();
     for command in &commands {
         node.change_map(command).await?;
+    }
+    let all_live = || map.nodes.keys().all(|id| node.is_live(*id));
+    if commands.is_empty()
+        && (!is_new_leader || all_live())
+        && let Some(command) = plan(&map, &directory.reports(), |node| directory.health(node))
+    {
+        node.change_map(&command).await?;
     }
     Ok(())
 }
@@ -95,7 +94,7 @@ fn changes(map: &ClusterMap, command: &MapCommand) -> bool {
     after.revision > map.revision
 }
 
-/// What the map should say about the nodes, as far as this node knows. Most of it is usually in the map already.
+/// All changes that the map needs, as far as this node knows. Most of them are usually in the map already.
 fn wanted(node: &NodeHandle, map: &ClusterMap) -> Vec<MapCommand> {
     if !map.is_founded() {
         let founders = node.0.roster.members();
@@ -106,10 +105,11 @@ fn wanted(node: &NodeHandle, map: &ClusterMap) -> Vec<MapCommand> {
     let news = said.filter(|(id, said)| map.nodes.get(id).is_some_and(|known| known != said));
     let updates = news.map(|(id, node)| MapCommand::Update { id, node });
     let level = map.lowest_level();
-    // A node that is down may return with its old version. A forgotten node may still vote in the system partition.
+    // A node that is down may return with its old version. A forgotten node may still be in the system partition.
     let is_settled =
         map.nodes.keys().all(|id| node.is_live(*id)) && node.0.roster.members().keys().eq(map.nodes.keys());
     updates
+        .chain(map.removals_to_complete())
         .chain((level > map.level && is_settled).then_some(MapCommand::Raise { level }))
         .collect()
 }

@@ -404,7 +404,9 @@ fn a_lost_node_loses_its_vote_before_one_that_is_being_removed() {
     let mut cluster = Cluster::new("aaaaa", 12);
     cluster.map.apply(&MapCommand::Remove { id: NodeId(2) });
     cluster.health.insert(1, Health::Lost);
-    cluster.settle();
+    while cluster.map.placements[12].voters.len() == 5 {
+        cluster.map.apply(&cluster.plan(true).unwrap());
+    }
     let voters = &cluster.map.placements[12].voters;
     assert!(
         !voters.contains(&NodeId(1)) && voters.contains(&NodeId(2)),
@@ -421,5 +423,41 @@ fn the_vote_of_a_leaving_node_in_the_system_partition_moves_last_and_stays_in_it
     for (completes, voter) in [(false, id), (true, spare)] {
         cluster.run(completes);
         assert_eq!(voters(&cluster), [voter, 3, 4].into());
+    }
+}
+
+/// Symptom: a voter died when the removal of another one began. The system partition still needed the leaving node, but
+/// `kapu node keep` said that it was removed permanently.
+#[test]
+fn a_node_is_not_forgotten_while_the_system_partition_needs_its_vote() {
+    for move_has_begun in [false, true] {
+        let (mut cluster, id) = (Cluster::new("aabc", 1), NodeId(2));
+        for (partition, first) in [(0, 1), (1, 2)] {
+            cluster
+                .map
+                .set_voters(PartitionId(partition), &[first, 3, 4].map(NodeId));
+        }
+        cluster.map.place(&[0, 1].map(PartitionId), &[]);
+        cluster.map.apply(&MapCommand::Remove { id });
+        if move_has_begun {
+            cluster.run(false);
+        }
+        for (health, completed) in [(Health::Silent, 0), (Health::Live, 1)] {
+            cluster.health.insert(4, health);
+            cluster.settle();
+            assert_eq!(cluster.map.removals_to_complete().count(), completed);
+        }
+    }
+}
+
+#[test]
+fn the_system_partition_shrinks_before_a_node_is_forgotten() {
+    for nodes in ["aa", "aaa", "aaaa", "aaaaa", "aabbc"] {
+        let mut cluster = Cluster::new(nodes, 4);
+        cluster.map.apply(&MapCommand::Remove { id: NodeId(1) });
+        for (completes, completed) in [(false, 0), (true, 1)] {
+            cluster.run(completes);
+            assert_eq!(cluster.map.removals_to_complete().count(), completed, "{nodes}");
+        }
     }
 }
