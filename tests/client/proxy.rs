@@ -439,3 +439,31 @@ fn a_lease_with_a_given_id_is_granted_only_after_its_lost_attempts_have_expired(
     assert!(executor.world.now() > started + timeout);
     assert!(lease.unwrap().unwrap().expires_in_ms > 4_000);
 }
+
+/// Symptom: while `LeaseGrant` waited for its lost attempt, another client revoked the lease. It came back.
+#[test]
+fn a_lease_that_ends_during_its_grant_does_not_come_back() {
+    for is_created_again in [false, true] {
+        let (mut executor, cluster, client) = setup();
+        let (proxy, world, id) = (
+            proxy_of(client.with_timeout(ms(10_000)), 1),
+            executor.world.clone(),
+            LeaseId(7),
+        );
+        cluster.lock().faults.request_lost = 100;
+        executor.block_on(async move {
+            let other_client = async {
+                world.sleep(ms(100)).await;
+                cluster.lock().faults.request_lost = 0;
+                world.sleep(ms(5_000)).await;
+                assert_eq!(proxy.revoke(id).await, Ok(true));
+                if is_created_again {
+                    assert_eq!(proxy.create_lease_with_id(id, 60_000).await, Ok(true));
+                }
+            };
+            let (granted, ()) = futures_util::future::join(proxy.create_lease_with_id(id, 60_000), other_client).await;
+            assert!(!granted.unwrap_err().is_definite());
+            assert_eq!(proxy.time_to_live(id).await.unwrap().is_some(), is_created_again);
+        });
+    }
+}

@@ -117,24 +117,32 @@ impl Proxy {
 
     /// Creates a lease with this id. Returns false if it exists.
     pub async fn create_lease_with_id(&self, id: LeaseId, ttl_ms: u64) -> Result<bool, ClientError> {
-        let request = self.home_request(id, ttl_ms)?;
-        loop {
-            let started = self.client.now();
-            let answer = self.client.perform(&request, self.client.timeout()).await?;
-            let is_created = granted(&answer.outcome)?.is_some();
-            if !is_created || !answer.in_doubt {
-                return Ok(is_created);
+        let (request, expiry) = (self.home_request(id, ttl_ms)?, self.expiry_of_attempts());
+        let answer = self.client.perform(&request, self.client.timeout()).await?;
+        let Some((token, _)) = granted(&answer.outcome)? else {
+            return Ok(false);
+        };
+        // As in `create_lease`, but there is no other id. So the lease stays alive until the lost attempt has expired.
+        while answer.in_doubt && self.client.now() < expiry {
+            let renewal = self.client.now() + Duration::from_millis(ttl_ms / 3);
+            self.sleep_until(renewal.min(expiry)).await?;
+            let is_renewed = self.keep_alive(id).await?.is_some();
+            if !is_renewed || self.read_lease(id).await?.is_none_or(|lease| lease.home.token != token) {
+                let last = "the lease was revoked or has expired before this reply; use another id".to_owned();
+                return Err(ClientError::Unknown { last });
             }
-            // As in `create_lease`, but there is no other id. The repeated request gives the lease its whole ttl again.
-            self.await_expiry_of_attempts(started).await?;
         }
+        Ok(true)
     }
 
-    /// Waits until no leader accepts a late attempt of a request that has `started` at that time.
-    async fn await_expiry_of_attempts(&self, started: Duration) -> Result<(), ClientError> {
-        let left = (started + self.client.timeout() + EXPIRY_MARGIN).saturating_sub(self.client.now());
-        let expiry = self.client.env().clock.sleep(left);
-        self.stop.run_until_cancelled(expiry).await.ok_or_else(stopped)
+    /// The time after which no leader accepts a late attempt of a request that starts now.
+    fn expiry_of_attempts(&self) -> Duration {
+        self.client.now() + self.client.timeout() + EXPIRY_MARGIN
+    }
+
+    async fn sleep_until(&self, time: Duration) -> Result<(), ClientError> {
+        let sleep = self.client.env().clock.sleep(time.saturating_sub(self.client.now()));
+        self.stop.run_until_cancelled(sleep).await.ok_or_else(stopped)
     }
 
     fn home_request(&self, id: LeaseId, ttl_ms: u64) -> Result<Request, ClientError> {

@@ -88,11 +88,11 @@ impl Proxy {
         info: Info,
     ) -> Result<bool, ClientError> {
         let request = Request::Command(self.set_info(id, resource, token, info));
-        let started = self.client.now();
+        let expiry = self.expiry_of_attempts();
         let answer = self.client.perform(&request, self.client.timeout()).await?;
         let is_set = matches!(answer.outcome, Outcome::Extended { .. });
         if is_set && answer.in_doubt {
-            self.await_expiry_of_attempts(started).await?;
+            self.sleep_until(expiry).await?;
         }
         Ok(is_set)
     }
