@@ -137,7 +137,16 @@ pub async fn after_unlocks<T>(
         let last = format!("{reason}, and the cluster did not reply to an unlock");
         return Err(ClientError::Unknown { last });
     }
-    acquired
+    acquired.map_err(|error| after_lost_attempt(client, error))
+}
+
+/// The error of a wait with several requests. The last one may have had no effect, but an earlier one still can.
+pub fn after_lost_attempt(client: &Client, error: ClientError) -> ClientError {
+    if error.is_definite() && error.is_retryable() && client.has_lost_lock_attempt() {
+        let last = format!("an attempt got no reply, and a later one failed: {error}");
+        return ClientError::Unknown { last };
+    }
+    error
 }
 
 /// The warning of a process that did not get a lock, if one of its attempts may still get it.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::holder::{delayed_attempt, describe, describe_process, free, withdraw};
+use crate::cli::holder::{after_lost_attempt, delayed_attempt, describe, describe_process, free, withdraw};
 use crate::cli::lock::SharingArgs;
 use crate::cli::output::{Output, note};
 use crate::cli::signals::Signals;
@@ -193,7 +193,8 @@ async fn take(
         earlier.keep_lock_delay();
     }
     wanted.acquisition = place;
-    wait_in_line(client, wanted, wait, earlier).await
+    let outcome = wait_in_line(client, wanted, wait, earlier).await;
+    outcome.map_err(|error| after_lost_attempt(client, error))
 }
 
 /// Whether `wanted` got the lock, but its hold ended before the first extend.

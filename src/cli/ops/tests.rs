@@ -309,3 +309,15 @@ async fn an_acquisition_that_cannot_give_back_its_first_lock_is_unknown() {
         assert_eq!(acquired.is_err_and(|error| !error.is_definite()), is_unknown);
     }
 }
+
+/// Symptom: a wait exited with 69, which promises no effect. Then its delayed attempt got the lock.
+#[tokio::test(start_paused = true)]
+async fn a_failed_wait_is_unknown_if_an_earlier_attempt_was_lost() {
+    for (first, is_lost) in [(RequestError::Unknown("lost"), true), (RequestError::Expired, false)] {
+        let (_, client) = scripted_with_errors(vec![Err(first), Ok(Outcome::Busy(holder()))]);
+        client.request(wanted().into()).await.unwrap();
+        let last = client.request(wanted().into()).await.map(Some);
+        assert!(last.as_ref().is_err_and(ClientError::is_definite));
+        assert_eq!(after_unlocks(&client, last).await.unwrap_err().is_definite(), !is_lost);
+    }
+}
