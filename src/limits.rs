@@ -73,6 +73,8 @@ pub const REPLICATION_MAX: usize = 5;
 pub const TOLERANT_VOTERS_MIN: usize = 3;
 /// The maximum number of members of a partition with keys: its old voters and its new ones.
 pub const PARTITION_MEMBERS_MAX: usize = 2 * REPLICATION_MAX;
+/// A node counts as silent after this number of election timeouts without a heartbeat.
+pub const SILENT_AFTER_TIMEOUTS: u64 = 2;
 /// The maximum length of the name of a zone, in bytes.
 pub const ZONE_BYTES_MAX: usize = 32;
 /// The maximum number of replicas that move to one node at the same time. Others wait, except for the repairs of the

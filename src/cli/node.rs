@@ -200,7 +200,24 @@ fn check_leaders(view: &ClusterView) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The cluster needs time to notice a failure. Until then, it would count on the dead node, and remove the live `node`.
+async fn await_detection_of_failures(view: &ClusterView, node: NodeId) {
+    let silent = view.members().map(|info| info.node).find(|id| !view.has_replied(*id));
+    if let Some(silent) = silent.filter(|_| view.has_replied(node)) {
+        let timeout_ms = view.statuses().map(|status| status.election_timeout_ms).max();
+        let wait_ms = timeout_ms
+            .unwrap_or(0)
+            .saturating_mul(limits::SILENT_AFTER_TIMEOUTS + 1);
+        note(format_args!(
+            "node {silent} does not reply; waiting {wait_ms} ms, so that the cluster notices it"
+        ));
+        SystemClock.sleep(Duration::from_millis(wait_ms)).await;
+    }
+}
+
 async fn check_and_begin_removal(client: &Client, node: NodeId, view: &ClusterView) -> Result<(), Failure> {
+    let view = view.ask_through_others(client).await;
+    await_detection_of_failures(&view, node).await;
     let administrator = client.administrator();
     match administrator.check_removal(node).await {
         Err(AdminError::Refused(_)) => {
@@ -209,7 +226,6 @@ async fn check_and_begin_removal(client: &Client, node: NodeId, view: &ClusterVi
         }
         checked => checked?,
     }
-    let view = view.ask_through_others(client).await;
     check_memory(&view, node)?;
     let list = NodeList::of(&view);
     administrator.begin_removal(node).await?;
@@ -242,6 +258,7 @@ async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Dura
     ));
     // A node may have died during the removal.
     let view = look(client, PROGRESS_EVERY).await.ask_through_others(client).await;
+    NodeList::of(&view).about_dead_voter(&view).iter().for_each(note);
     advice::few_voters(&view)
         .or_else(|| advice::zones(&view))
         .or_else(|| advice::few_nodes(&view))
@@ -426,16 +443,18 @@ impl NodeList {
         }
     }
 
+    fn advice(&self, view: &ClusterView) -> Option<String> {
+        self.about_dead_voter(view).or_else(|| advice::unreached_nodes(view))
+    }
+
     /// What to do about the first voter that does not reply. If it replies to this program, the fault may be at its
     /// leader, so a removal would be the wrong advice.
-    fn advice(&self, view: &ClusterView) -> Option<String> {
+    fn about_dead_voter(&self, view: &ClusterView) -> Option<String> {
         let is_missing = |row: &&NodeRow| row.voter > 0 && !row.live && !view.has_replied(NodeId(row.node));
-        let Some(NodeRow { node, voter, .. }) = self.nodes.iter().find(is_missing) else {
-            return advice::unreached_nodes(view);
-        };
+        let NodeRow { node, voter, .. } = self.nodes.iter().find(is_missing)?;
         Some(format!(
             "node {node} does not reply; missing replicas: {voter}. Restart it. If it is lost, other nodes take over after \
-             --replace-after, or at once with `kapu node remove {node}`"
+             --replace-after, or at once if you remove all lost nodes: `kapu node remove {node}`"
         ))
     }
 }

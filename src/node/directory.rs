@@ -281,7 +281,7 @@ impl Directory {
 
     /// A node is silent after this number of ticks without a heartbeat.
     const fn silence_ticks(&self) -> u64 {
-        2 * self.election_ticks
+        limits::SILENT_AFTER_TIMEOUTS * self.election_ticks
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

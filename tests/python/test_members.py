@@ -224,3 +224,10 @@ def test_a_follower_warns_if_its_leader_lacks_the_first_token(tmp_path, leader_h
         poll(lambda: kapu(*transfer, code=None), lambda _: follower.status()["leaders"] == [2])
         assert token("b") >= 1000
         assert follower.log.read_text().count(warning) == (0 if leader_has_it else 1)
+
+
+def test_a_removal_notices_a_node_that_has_just_died(tmp_path):
+    """Symptom: a script killed node 5 and removed node 1. The cluster still counted on node 5, and did not refuse."""
+    with Cluster(tmp_path, *[["--replication", 5]] * 5, partitions=1) as cluster:
+        cluster.nodes[4].kill()
+        assert "node 5" in kapu("node", "remove", 1, "--endpoints", cluster.addresses[1], code=1)
