@@ -127,7 +127,7 @@ impl Administrator {
     /// # Errors
     /// [`AdminError`] when the cluster refuses the node, or when the timeout has passed; then it contains the reason
     /// why the last attempt failed. If an attempt of a change may still take effect, it is [`AdminError::Unknown`].
-    /// Only the refusal of a new node is always final.
+    /// That is so even if a later attempt is refused, except in `admit`.
     pub async fn admit(&self, id: Option<NodeId>, node: MapNode) -> Result<Admission, AdminError> {
         let request = AdminRequest::Admit { id, node };
         match self.administer(request, |_| true).await? {
@@ -231,7 +231,8 @@ impl Administrator {
     /// node that should lead next. [`Administrator::await_leader`] waits for it.
     ///
     /// # Errors
-    /// As [`Administrator::admit`].
+    /// As [`Administrator::admit`]. Without `to`, do not repeat the call after [`AdminError::Unknown`]: that may move
+    /// the leadership back.
     pub async fn transfer_leader(&self, partition: PartitionId, to: Option<NodeId>) -> Result<NodeId, AdminError> {
         let request = AdminRequest::TransferLeader(partition, to);
         match self.administer(request, |_| true).await? {
@@ -298,7 +299,7 @@ impl Administrator {
             let may_repeat = why.is_retryable() && (request.is_idempotent() || !may_take_effect);
             if !may_repeat || self.passed(started) + PAUSE >= self.timeout {
                 return Err(match may_take_effect {
-                    true => after_lost_reply(&request, why),
+                    true => result_after_lost_reply(&request, why),
                     false => why,
                 });
             }
@@ -317,7 +318,7 @@ pub(super) fn wrong_reply() -> AdminError {
 
 /// The result of a change with an attempt that may take effect. Even a refusal is not final: that attempt may arrive
 /// later, when the reason is gone.
-fn after_lost_reply(request: &AdminRequest, last: AdminError) -> AdminError {
+fn result_after_lost_reply(request: &AdminRequest, last: AdminError) -> AdminError {
     match last {
         AdminError::Unknown(_) => last,
         // A new node must stop after a refusal. If it was admitted all the same, its next start finds that out.

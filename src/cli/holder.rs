@@ -124,7 +124,7 @@ pub async fn withdraw(client: &Client, names: &[Resource], owner: &Owner, hold: 
 
 /// The result of an acquisition in a process that ends if it gets nothing. Its unlocks cannot continue in the
 /// background, so the result is unknown if one of them is not finished.
-pub async fn after_unlocks<T>(
+pub async fn finish_unlocks<T>(
     client: &Client,
     acquired: Result<Option<T>, ClientError>,
 ) -> Result<Option<T>, ClientError> {
@@ -137,11 +137,11 @@ pub async fn after_unlocks<T>(
         let last = format!("{reason}, and the cluster did not reply to an unlock");
         return Err(ClientError::Unknown { last });
     }
-    acquired.map_err(|error| after_lost_attempt(client, error))
+    acquired.map_err(|error| unknown_if_attempt_lost(client, error))
 }
 
 /// The error of a wait with several requests. The last one may have had no effect, but an earlier one still can.
-pub fn after_lost_attempt(client: &Client, error: ClientError) -> ClientError {
+pub fn unknown_if_attempt_lost(client: &Client, error: ClientError) -> ClientError {
     if error.is_definite() && error.is_retryable() && client.has_lost_lock_attempt() {
         let last = format!("an attempt got no reply, and a later one failed: {error}");
         return ClientError::Unknown { last };
@@ -150,7 +150,7 @@ pub fn after_lost_attempt(client: &Client, error: ClientError) -> ClientError {
 }
 
 /// The warning of a process that did not get a lock, if one of its attempts may still get it.
-pub fn delayed_attempt(client: &Client, owner: &Owner) -> Option<String> {
+pub fn warning_about_lost_attempt(client: &Client, owner: &Owner) -> Option<String> {
     client.has_lost_lock_attempt().then(|| {
         format!(
             "an attempt got no reply. If it is only delayed, owner {owner} can still get the lock, and block others \

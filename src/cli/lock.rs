@@ -6,7 +6,9 @@ use futures_util::future::join_all;
 
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::holder::{WITHDRAW_MAX, after_unlocks, delayed_attempt, describe, report_waiting, withdraw};
+use crate::cli::holder::{
+    WITHDRAW_MAX, describe, finish_unlocks, report_waiting, warning_about_lost_attempt, withdraw,
+};
 use crate::cli::output::note;
 use crate::cli::signals::Signals;
 use crate::cli::work::{self, Times, WorkArgs};
@@ -128,7 +130,7 @@ pub async fn run(args: LockArgs, client: &Client) -> Result<Exit, Failure> {
     let guards = tokio::select! {
         biased;
         stop = signals.next() => return Ok(withdraw(client, &args.names, &owner, HoldId::Any, stop).await),
-        guards = acquire.acquire() => after_unlocks(client, guards).await,
+        guards = acquire.acquire() => finish_unlocks(client, guards).await,
     };
     match guards.map_err(|error| refused(&args, &owner, error))? {
         Some(guards) => {
@@ -141,7 +143,7 @@ pub async fn run(args: LockArgs, client: &Client) -> Result<Exit, Failure> {
         }
         None if args.quiet => Ok(Exit::NotHad),
         None => {
-            delayed_attempt(client, &owner).iter().for_each(note);
+            warning_about_lost_attempt(client, &owner).iter().for_each(note);
             Err(not_had(&args, client).await)
         }
     }

@@ -54,9 +54,9 @@ store entries. If other nodes are down, the removal of a live node needs --repli
 working nodes besides that node. If fewer remain during the removal, the removal waits.
 
 Exits with 0 when the node is removed, also if it was removed before; with 1 if the removal is
-refused or cancelled; and with 69 if it could not begin. Exits with 70 if it may have begun, or
-if it makes no progress for the time of --timeout. The removal then continues: leave the node
-running, and repeat the command. `kapu node keep ID` cancels the removal.")]
+refused or cancelled; and with 69 if it could not begin. Exits with 70 if it is unknown whether
+it began, or if it makes no progress for the time of --timeout. Then leave the node running,
+and repeat the command. `kapu node keep ID` cancels the removal.")]
     Remove {
         /// The id of the node
         #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
@@ -69,8 +69,8 @@ The node stays a member, and still answers clients. `kapu node keep ID` gives it
 need not drain it first.
 
 Exits with 0 when the node has no vote left, with 1 if there are too few other nodes, and with 69 if the draining \
-could not begin. Exits with 70 if it may have begun, or if it makes no progress for the time of --timeout. The draining \
-then continues.")]
+could not begin. Exits with 70 if it is unknown whether it began, or if it makes no progress for the time of \
+--timeout. Then repeat the command.")]
     Drain {
         /// The id of the node
         #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]

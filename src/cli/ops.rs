@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::holder::{after_lost_attempt, delayed_attempt, describe, describe_process, free, withdraw};
+use crate::cli::holder::{
+    describe, describe_process, free, unknown_if_attempt_lost, warning_about_lost_attempt, withdraw,
+};
 use crate::cli::lock::SharingArgs;
 use crate::cli::output::{Output, note};
 use crate::cli::signals::Signals;
@@ -158,7 +160,7 @@ pub async fn try_lock(args: TryLockArgs, client: &Client, output: Output) -> Res
     }
     let outcome = answer?;
     if matches!(outcome, Outcome::Busy(_) | Outcome::Paused { .. }) {
-        delayed_attempt(client, &owner).iter().for_each(note);
+        warning_about_lost_attempt(client, &owner).iter().for_each(note);
     }
     if outcome == Outcome::LockDoesNotExist && owner.session().is_some() {
         return Err(ClientError::NoSession(owner).into());
@@ -194,7 +196,7 @@ async fn take(
     }
     wanted.acquisition = place;
     let outcome = wait_in_line(client, wanted, wait, earlier).await;
-    outcome.map_err(|error| after_lost_attempt(client, error))
+    outcome.map_err(|error| unknown_if_attempt_lost(client, error))
 }
 
 /// Whether `wanted` got the lock, but its hold ended before the first extend.

@@ -265,7 +265,7 @@ async fn release(guards: LockGuards) -> bool {
         Err(error) => {
             note(format_args!(
                 "a lock could not be released: {error}. It opens when its lease and --lock-delay are over, or with \
-                 `kapu force-release --skip-delay`. It is not certain that the lease covers --at-least; see `kapu get`"
+                 `kapu force-release --skip-delay`. `kapu get` shows when the lease ends"
             ));
             false
         }

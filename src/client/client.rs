@@ -291,6 +291,21 @@ impl Client {
         })
     }
 
+    /// As [`Client::request`], for an unlock or a forced release of a hold that a user has named, perhaps wrongly.
+    ///
+    /// # Errors
+    /// [`ClientError`]. It is [`ClientError::Unknown`] also if a reply was lost, and the retry finds another hold.
+    #[doc(hidden)]
+    pub async fn free_named_hold(&self, command: Command) -> Result<Outcome, ClientError> {
+        let answer = self.perform(&Request::Command(command), self.timeout()).await?;
+        if answer.in_doubt && answer.outcome == Outcome::InvalidOwner {
+            let last = "a reply was lost, and the lock has another hold now. Either the named hold was freed, or the \
+                        owner or token is wrong";
+            return Err(ClientError::Unknown { last: last.to_owned() });
+        }
+        Ok(answer.into_freed())
+    }
+
     /// Whether the user has set the cluster.
     #[doc(hidden)]
     #[must_use]

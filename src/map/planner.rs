@@ -231,11 +231,11 @@ impl<'a> Planner<'a> {
 
     fn must_move(&self, partition: PartitionId, placement: &Placement, voter: NodeId) -> bool {
         // The vote in the system partition moves last, so that a removal can be cancelled until then.
-        let has_turn = || partition != self.map.system() || !self.map.has_keys_on(voter);
+        let may_move_now = || partition != self.map.system() || !self.map.has_keys_on(voter);
         self.nodes[&voter].health == Health::Lost
             || self.is_stalled(placement, voter)
             || self.map.draining.contains(&voter)
-            || (!self.map.stays(voter) && has_turn())
+            || (!self.map.stays(voter) && may_move_now())
     }
 
     /// Whether `old` may lose its vote although no other node gets it. Only a removal or a drain allows that.

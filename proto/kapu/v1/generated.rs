@@ -2598,7 +2598,8 @@ pub mod cluster_service_client {
                 .insert(GrpcMethod::new("kapu.v1.ClusterService", "RemoveNode"));
             self.inner.unary(req, path, codec).await
         }
-        /// Starts a transfer of the leadership of a partition. Errors as for AdmitNode.
+        /// Starts a transfer of the leadership of a partition. Errors as for AdmitNode. If the request names no node, do not
+        /// repeat it after a lost reply: that may move the leadership back.
         pub async fn transfer_leader(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeaderRequest>,
@@ -2682,7 +2683,8 @@ pub mod cluster_service_server {
             &self,
             request: tonic::Request<super::RemoveNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::RemoveNodeReply>, tonic::Status>;
-        /// Starts a transfer of the leadership of a partition. Errors as for AdmitNode.
+        /// Starts a transfer of the leadership of a partition. Errors as for AdmitNode. If the request names no node, do not
+        /// repeat it after a lost reply: that may move the leadership back.
         async fn transfer_leader(
             &self,
             request: tonic::Request<super::TransferLeaderRequest>,

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use super::*;
 use crate::admin::AdminCaller;
-use crate::cli::holder::after_unlocks;
+use crate::cli::holder::finish_unlocks;
 use crate::cli::output::Report;
 use crate::client::{CallOptions, Caller, ClientEnv};
 use crate::clock::{BoxFuture, paused};
@@ -260,11 +260,11 @@ async fn a_busy_lock_after_a_lost_attempt_has_a_warning() {
         let (_, client) = scripted_with_errors(script.clone());
         let outcome = take(&client, wanted(), true, AcquisitionId(5), Duration::ZERO).await;
         assert_eq!(outcome, Ok(Outcome::Busy(holder())));
-        assert_eq!(delayed_attempt(&client, &wanted().owner).is_some(), is_lost);
+        assert_eq!(warning_about_lost_attempt(&client, &wanted().owner).is_some(), is_lost);
 
         let (_, client) = scripted_with_errors(script);
         assert!(client.lock("a").acquire().await.unwrap().is_none());
-        assert_eq!(delayed_attempt(&client, &wanted().owner).is_some(), is_lost);
+        assert_eq!(warning_about_lost_attempt(&client, &wanted().owner).is_some(), is_lost);
     }
 }
 
@@ -290,7 +290,7 @@ async fn an_unlock_after_a_busy_lock_may_take_the_whole_timeout() {
     script.push(Ok(Outcome::InvalidOwner));
     let (_, client) = scripted_with_errors(script);
     let acquired = client.lock("a").acquire().await;
-    assert!(after_unlocks(&client, acquired).await.unwrap().is_none());
+    assert!(finish_unlocks(&client, acquired).await.unwrap().is_none());
 }
 
 /// Symptom: `kapu lock a b` said only that `b` was not free, but `a` stayed locked.
@@ -305,7 +305,7 @@ async fn an_acquisition_that_cannot_give_back_its_first_lock_is_unknown() {
             .each(|lock| lock.ttl(Duration::from_millis(TTL_MS)))
             .acquire()
             .await;
-        let acquired = after_unlocks(&client, acquired).await;
+        let acquired = finish_unlocks(&client, acquired).await;
         assert_eq!(acquired.is_err_and(|error| !error.is_definite()), is_unknown);
     }
 }
@@ -318,6 +318,6 @@ async fn a_failed_wait_is_unknown_if_an_earlier_attempt_was_lost() {
         client.request(wanted().into()).await.unwrap();
         let last = client.request(wanted().into()).await.map(Some);
         assert!(last.as_ref().is_err_and(ClientError::is_definite));
-        assert_eq!(after_unlocks(&client, last).await.unwrap_err().is_definite(), !is_lost);
+        assert_eq!(finish_unlocks(&client, last).await.unwrap_err().is_definite(), !is_lost);
     }
 }

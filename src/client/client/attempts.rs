@@ -132,6 +132,8 @@ impl Client {
     }
 
     /// Whether any attempt to take a lock got no reply. If it is only delayed, it can get the lock after an unlock.
+    ///
+    /// This covers all locks of the client, and is never reset. So it suits only a process with one acquisition.
     #[cfg(feature = "cli")]
     pub(crate) fn has_lost_lock_attempt(&self) -> bool {
         self.core.has_lost_lock_attempt.load(Relaxed)

@@ -25,7 +25,7 @@ pub(crate) struct Earlier {
     unconfirmed: Option<FencingToken>,
     /// When the current series of retryable errors began. `None` after any other result.
     outage_since: Option<Duration>,
-    /// A request got the lock or a place in the line, or an attempt was lost. Only an unlock ends that.
+    /// Whether a request may have got the lock or a place in the line. If so, a failed unlock makes the result unknown.
     #[cfg(feature = "cli")]
     pub(crate) may_get_lock: bool,
 }

@@ -109,21 +109,6 @@ impl Client {
         self.free_named_hold(command).await
     }
 
-    /// Sends a command that frees a hold. The caller has only named that hold, and may have named the wrong one.
-    ///
-    /// # Errors
-    /// [`ClientError`]. It is [`ClientError::Unknown`] also if a reply was lost, and the retry finds another hold.
-    #[doc(hidden)]
-    pub async fn free_named_hold(&self, command: Command) -> Result<Outcome, ClientError> {
-        let answer = self.perform(&Request::Command(command), self.timeout()).await?;
-        if answer.in_doubt && answer.outcome == Outcome::InvalidOwner {
-            let last = "a reply was lost, and the lock has another hold now. Either the named hold was freed, or the \
-                        owner or token is wrong";
-            return Err(ClientError::Unknown { last: last.to_owned() });
-        }
-        Ok(answer.into_freed())
-    }
-
     /// Lists the holds of the locks whose names begin with `range.prefix`, or their waiters, after `range.after`.
     ///
     /// # Errors

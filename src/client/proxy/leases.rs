@@ -122,7 +122,7 @@ impl Proxy {
         let Some((token, _)) = granted(&answer.outcome)? else {
             return Ok(false);
         };
-        // As in `create_lease`, but there is no other id. So the lease stays alive until the lost attempt has expired.
+        // A lost attempt could bring the lease back after its end. So renew the lease until that attempt has expired.
         while answer.in_doubt && self.client.now() < expiry {
             let renewal = self.client.now() + Duration::from_millis(ttl_ms / 3);
             self.sleep_until(renewal.min(expiry)).await?;
