@@ -25,8 +25,8 @@ fn needed_nodes(view: &ClusterView) -> Option<String> {
         .map(|info| info.node)
         .collect();
     (!needed.is_empty() && view.is_founded() && !view.is_ready()).then(|| format!(
-        "partitions without a leader have replicas on node {}. Start these nodes again, and keep their data directories. Only if their disks \
-         are lost, see `kapu recover --help` and \"The majority died\" in OPERATIONS.md", list_nodes(&needed)
+        "partitions without a leader have replicas on node {}. An election may be running, so first ask again. If nothing changes, \
+         start these nodes again, and keep their data directories. Only if their disks are lost, see `kapu recover --help` and \"The majority died\" in OPERATIONS.md", list_nodes(&needed)
     ))
 }
 

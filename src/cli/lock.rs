@@ -158,7 +158,7 @@ fn refused(args: &LockArgs, owner: &Owner, error: ClientError) -> Failure {
             Failure {
                 message: format!(
                     "{error}. So owner {owner} may block {names} for up to {time:?}, although the command has not run; \
-                     `kapu unlock NAME --owner {owner}` frees it"
+                     run `kapu unlock NAME --owner {owner}` for each name"
                 ),
                 ..error.into()
             }

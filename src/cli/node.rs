@@ -227,9 +227,8 @@ async fn check_and_begin_removal(client: &Client, node: NodeId, view: &ClusterVi
         checked => checked?,
     }
     check_memory(&view, node)?;
-    let list = NodeList::of(&view);
     administrator.begin_removal(node).await?;
-    if list.nodes.iter().any(|row| row.node == node.0 && row.live) {
+    if view.has_replied(node) {
         note(format_args!(
             "node {node} is live and will be removed permanently. `kapu node keep {node}` cancels the removal until it is complete"
         ));

@@ -153,9 +153,10 @@ pub async fn try_lock(args: TryLockArgs, client: &Client, output: Output) -> Res
     let may_stay_closed = matches!(answer, Ok(Outcome::InvalidOwner)) && !is_new && !args.lock_delay.is_zero();
     if may_stay_closed || matches!(answer, Err(ClientError::Unknown { .. })) {
         note(format_args!(
-            "owner {owner} may block {} for up to {:?}; check with `kapu get`. If no work of this owner runs, free it with `kapu unlock`",
-            args.name,
-            args.ttl.saturating_add(args.lock_delay)
+            "owner {owner} may block {name} for up to {time:?}; check with `kapu get`. If no work of this owner runs, free it with \
+             `kapu unlock {name} --owner {owner}`",
+            name = args.name,
+            time = args.ttl.saturating_add(args.lock_delay)
         ));
     }
     let outcome = answer?;

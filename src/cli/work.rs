@@ -108,7 +108,7 @@ pub async fn run(
         }
         Err(failure) => Err(failure),
     };
-    let was_lost = release(guards).await;
+    let was_lost = release(guards, times).await;
     match result {
         Ok(Exit::Command(_)) if was_lost => Err(lock_lost()),
         result => result,
@@ -259,7 +259,7 @@ fn warn(guards: &LockGuards, warned: &mut bool) {
 
 /// Releases the locks, and returns whether one of them was lost. A failure is only reported on stderr: the locks are
 /// freed when their leases end, and the exit code stays that of the command.
-async fn release(guards: LockGuards) -> bool {
+async fn release(guards: LockGuards, times: Times) -> bool {
     match guards.release().await {
         Ok(was_held) => !was_held,
         Err(error) => {
@@ -267,6 +267,9 @@ async fn release(guards: LockGuards) -> bool {
                 "a lock could not be released: {error}. It opens when its lease and --lock-delay are over, or with \
                  `kapu force-release --skip-delay`. `kapu get` shows when the lease ends"
             ));
+            if times.at_least.is_some() {
+                note("the lock may open before --at-least is over");
+            }
             false
         }
     }

@@ -132,7 +132,8 @@ class Client:
         """Waits in line, and returns the hold. Raises Busy, Refused, or TimeoutError if the cluster does not reply.
 
         With timeout=None, it waits forever; with timeout=0, not at all. Others see `info` beside the holder; by
-        default, it names the host and the process.
+        default, it names the host and the process. After an error, a request without a reply may still get the lock.
+        The client unlocks it in the background. If the client is closed first, the lock is blocked for up to `ttl`.
         """
         # While this call waits, the node sees only a shorter lease.
         if not TTL_MIN <= ttl <= TTL_MAX:
@@ -153,7 +154,7 @@ class Client:
                     # The last attempt often has too little time even for a healthy node.
                     if now() < busy_at + ATTEMPT_MAX:
                         raise busy from error
-                    raise
+                    raise TimeoutError(f"{error}. Owner {self.owner} may block the lock for {first_ttl} s") from None
                 if reply.outcome == lock_pb2.OUTCOME_LOCKED and now() < certain_until(sent, reply):
                     return Hold(self, request, sent, reply, ttl)
                 if reply.outcome != lock_pb2.OUTCOME_LOCKED:

@@ -96,7 +96,7 @@ pub async fn await_moves(
                         format!("{why}. `kapu node list` shows whether the other nodes reply")
                     }
                 };
-                let message = format!("{left}; {why}. The {what} continues; `kapu node keep {node}` cancels it");
+                let message = format!("{left}; {why}. The {what} stays in effect; `kapu node keep {node}` cancels it");
                 return Err(Failure::new(Exit::Unknown, advice::with_troubles(message, &view)));
             }
         }
