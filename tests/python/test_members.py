@@ -228,6 +228,11 @@ def test_a_follower_warns_if_its_leader_lacks_the_first_token(tmp_path, leader_h
 
 def test_a_removal_notices_a_node_that_has_just_died(tmp_path):
     """Symptom: a script killed node 5 and removed node 1. The cluster still counted on node 5, and did not refuse."""
-    with Cluster(tmp_path, *[["--replication", 5]] * 5, partitions=1) as cluster:
+    with Cluster(tmp_path, *[["--replication", 5, "--election-timeout", "1s"]] * 5, partitions=1) as cluster:
+        endpoints = ["--endpoints", cluster.addresses[1]]
+        # The election after the death of a leader would give the cluster time to notice it.
+        for partition in (0, "system"):
+            kapu("partition", "transfer", partition, "--to", 2, *endpoints)
+        poll(lambda: kapu("node", "list", *endpoints).count("up to date") == 5)
         cluster.nodes[4].kill()
-        assert "node 5" in kapu("node", "remove", 1, "--endpoints", cluster.addresses[1], code=1)
+        assert "node 5" in kapu("node", "remove", 1, *endpoints, code=1)
