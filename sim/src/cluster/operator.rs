@@ -171,16 +171,22 @@ impl Cluster {
         if self.remove(node, timeout).await {
             return true;
         }
-        let mut lost = self.register(|register| register.lost_members());
-        lost.retain(|other| *other != node);
-        if lost.is_empty() {
-            return false;
+        // The first round may come before the cluster has noticed a loss. Then it may refuse to remove the lost member.
+        for _ in 0..2 {
+            let mut lost = self.register(|register| register.lost_members());
+            lost.retain(|other| *other != node);
+            if lost.is_empty() {
+                return false;
+            }
+            for lost in lost {
+                self.remove(lost, timeout / 4).await;
+            }
+            self.note_removed(timeout / 4).await;
+            if self.remove(node, timeout / 2).await {
+                return true;
+            }
         }
-        for lost in lost {
-            self.remove(lost, timeout / 4).await;
-        }
-        self.note_removed(timeout / 4).await;
-        self.remove(node, timeout / 2).await
+        false
     }
 
     async fn remove(&self, node: u64, timeout: Duration) -> bool {
