@@ -15,7 +15,7 @@ use crate::cli::lock::SharingArgs;
 use crate::cli::output::{Output, note};
 use crate::cli::signals::Signals;
 use crate::client::{Client, ClientError, Earlier};
-use crate::clock::{Clock as _, SystemClock, millis};
+use crate::clock::millis;
 use crate::lock::{Acquire, Command, HoldId, Outcome, Query, Request};
 use crate::types::{AcquisitionId, FencingToken, Info, InvalidInput, LeaseId, Owner, Resource};
 use answer::Answer;
@@ -211,10 +211,11 @@ async fn wait_in_line(
     wait: Duration,
     mut earlier: Earlier,
 ) -> Result<Outcome, ClientError> {
-    let deadline = SystemClock.now_with_suspend().saturating_add(wait);
+    let clock = &client.env().clock;
+    let deadline = clock.now_with_suspend().saturating_add(wait);
     let mut last = None;
     loop {
-        let left = deadline.saturating_sub(SystemClock.now_with_suspend());
+        let left = deadline.saturating_sub(clock.now_with_suspend());
         if left.is_zero()
             && let Some(outcome) = last
         {
@@ -223,13 +224,13 @@ async fn wait_in_line(
         let outcome = client.request_in_line(&waiting, left, &mut earlier).await;
         match &outcome {
             Ok(Outcome::Waiting { .. }) => {}
-            Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => SystemClock.sleep(BUSY_PAUSE.min(left)).await,
+            Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => clock.sleep(BUSY_PAUSE.min(left)).await,
             Ok(outcome) if has_ended_unconfirmed(&waiting, outcome) => {}
             Err(error) if error.is_retryable() => {
                 if !matches!(last, Some(Err(_))) {
                     note(format_args!("trying again: {error}"));
                 }
-                SystemClock.sleep(BUSY_PAUSE.min(left)).await;
+                clock.sleep(BUSY_PAUSE.min(left)).await;
             }
             _ => return outcome,
         }

@@ -363,7 +363,7 @@ impl Client {
             .with_timeout(self.timeout)
     }
 
-    pub(super) fn env(&self) -> &ClientEnv {
+    pub(crate) fn env(&self) -> &ClientEnv {
         &self.core.env
     }
 
