@@ -171,7 +171,7 @@ impl Cluster {
         if self.remove(node, timeout).await {
             return true;
         }
-        // The first round may come before the cluster has noticed a loss. Then it may refuse to remove the lost member.
+        // Two rounds, because the cluster may refuse to remove a lost member until it has noticed the loss.
         for _ in 0..2 {
             let mut lost = self.register(|register| register.lost_members());
             lost.retain(|other| *other != node);
