@@ -246,7 +246,12 @@ async fn a_node_that_is_started_without_its_peer_address_does_not_announce_anoth
     cluster.up_to_date(id).await;
     assert_eq!(address(&cluster).await, Some(before));
     let others = cluster.log(NodeId(1)) + &cluster.log(NodeId(2));
-    assert!(!others.contains("127.0.0.1:2071"), "{others}");
+    // The ports of this test may begin with the same digits.
+    let mut after_default = others.split("127.0.0.1:2071").skip(1);
+    assert!(
+        after_default.all(|rest| rest.starts_with(|next: char| next.is_ascii_digit())),
+        "{others}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
