@@ -128,10 +128,14 @@ impl ClusterMap {
         leaving.any(|node| health(*node) != Health::Lost && !self.missing_targets(*node, &health).is_empty())
     }
 
-    /// The commands that complete removals. A node is forgotten only when all partitions have confirmed that it has no
-    /// vote: after that, its removal cannot be cancelled, and the operator may delete its data.
-    pub fn removals_to_complete(&self) -> impl Iterator<Item = MapCommand> {
-        let is_empty = |id| self.partitions_on(id).next().is_none();
+    /// The commands that complete removals. A node is forgotten only when it has no vote left: after that, its removal
+    /// cannot be cancelled, and the operator may delete its data.
+    ///
+    /// `has_system_vote` asks the members of the system partition. Its placement is not enough: a node stays `outgoing`
+    /// until the whole move is confirmed, and that move may wait for other nodes.
+    pub fn removals_to_complete(&self, has_system_vote: impl Fn(NodeId) -> bool) -> impl Iterator<Item = MapCommand> {
+        let wanted = &self.placement(self.system()).voters;
+        let is_empty = move |id| !self.has_keys_on(id) && !wanted.contains(&id) && !has_system_vote(id);
         let leaving = self.leaving.iter().filter(move |(id, _)| is_empty(**id));
         leaving.map(|(&id, &since)| MapCommand::Forget { id, since })
     }

@@ -109,7 +109,7 @@ fn wanted(node: &NodeHandle, map: &ClusterMap) -> Vec<MapCommand> {
     let is_settled =
         map.nodes.keys().all(|id| node.is_live(*id)) && node.0.roster.members().keys().eq(map.nodes.keys());
     updates
-        .chain(map.removals_to_complete())
+        .chain(map.removals_to_complete(|id| node.0.roster.may_vote(id)))
         .chain((level > map.level && is_settled).then_some(MapCommand::Raise { level }))
         .collect()
 }

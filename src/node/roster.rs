@@ -180,6 +180,13 @@ impl NodeRoster {
         member.is_some_and(|member| member.address == address && member.priority == priority)
     }
 
+    /// Whether `node` has a vote in the system partition, or may get it back because its loss is not applied yet.
+    #[must_use]
+    pub fn may_vote(&self, node: NodeId) -> bool {
+        let has_vote = |members: &Members| members.newest.has_vote(node) || members.applied.has_vote(node);
+        self.lock().system_members().any(has_vote)
+    }
+
     /// The voters of the system partition, as far as this node knows.
     #[must_use]
     pub fn voters(&self) -> BTreeSet<NodeId> {

@@ -236,3 +236,22 @@ def test_a_removal_notices_a_node_that_has_just_died(tmp_path):
         poll(lambda: kapu("node", "list", *endpoints).count("up to date") == 5)
         cluster.nodes[4].kill()
         assert "node 5" in kapu("node", "remove", 1, *endpoints, code=1)
+
+
+def test_a_learner_is_removed_although_the_system_partition_cannot_finish_its_move(tmp_path):
+    """Symptom: node 4 should replace the dead node 2, but died, too. Its removal waited for the vote of node 5."""
+    with Cluster(tmp_path, [], [], [], partitions=1) as cluster:
+        endpoints = ["--endpoints", cluster.addresses[0]]
+
+        def join_and_wait_for_a_vote(number):
+            node = cluster.start_newcomer(join=cluster.addresses[0])
+            # The columns are: node, peer address, zone, priority, voter of, moving.
+            row = re.compile(rf"^{number} +\S+ +- +1 +0 +1 .*up to date", re.MULTILINE)
+            poll(lambda: row.search(kapu("node", "list", *endpoints, code=None)))
+            return node
+
+        cluster.nodes[1].kill()
+        poll(lambda: "node 2 does not reply" in kapu("node", "list", *endpoints, code=None))
+        join_and_wait_for_a_vote(4).kill()
+        join_and_wait_for_a_vote(5)
+        kapu("node", "remove", 4, "--timeout=30s", *endpoints)

@@ -89,6 +89,12 @@ impl Cluster {
             .collect()
     }
 
+    /// The number of removals that can complete. An outgoing node of the system partition still votes.
+    fn removals_to_complete(&self) -> usize {
+        let system = self.map.placement(self.map.system());
+        self.map.removals_to_complete(|id| system.contains(id)).count()
+    }
+
     fn replicas(&self) -> Vec<usize> {
         self.count(Placement::contains)
     }
@@ -445,7 +451,7 @@ fn a_node_is_not_forgotten_while_the_system_partition_needs_its_vote() {
         for (health, completed) in [(Health::Silent, 0), (Health::Live, 1)] {
             cluster.health.insert(4, health);
             cluster.settle();
-            assert_eq!(cluster.map.removals_to_complete().count(), completed);
+            assert_eq!(cluster.removals_to_complete(), completed);
         }
     }
 }
@@ -457,7 +463,7 @@ fn the_system_partition_shrinks_before_a_node_is_forgotten() {
         cluster.map.apply(&MapCommand::Remove { id: NodeId(1) });
         for (completes, completed) in [(false, 0), (true, 1)] {
             cluster.run(completes);
-            assert_eq!(cluster.map.removals_to_complete().count(), completed, "{nodes}");
+            assert_eq!(cluster.removals_to_complete(), completed, "{nodes}");
         }
     }
 }
