@@ -463,7 +463,12 @@ fn a_lease_that_ends_during_its_grant_does_not_come_back() {
             };
             let (granted, ()) = futures_util::future::join(proxy.create_lease_with_id(id, 60_000), other_client).await;
             assert!(!granted.unwrap_err().is_definite());
-            assert_eq!(proxy.time_to_live(id).await.unwrap().is_some(), is_created_again);
+            let lease = proxy.time_to_live(id).await.unwrap();
+            assert_eq!(lease.is_some(), is_created_again);
+            assert!(
+                lease.is_none_or(|lease| lease.expires_in_ms < 57_000),
+                "the other lease was renewed"
+            );
         });
     }
 }

@@ -126,8 +126,8 @@ impl Proxy {
         while answer.in_doubt && self.client.now() < expiry {
             let renewal = self.client.now() + Duration::from_millis(ttl_ms / 3);
             self.sleep_until(renewal.min(expiry)).await?;
-            let is_renewed = self.keep_alive(id).await?.is_some();
-            if !is_renewed || self.read_lease(id).await?.is_none_or(|lease| lease.home.token != token) {
+            let own = self.read_lease(id).await?.filter(|lease| lease.home.token == token);
+            if self.renew(id, own).await?.is_none() {
                 let last = "the lease was revoked or has expired before this reply; use another id".to_owned();
                 return Err(ClientError::Unknown { last });
             }

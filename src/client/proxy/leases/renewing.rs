@@ -20,7 +20,12 @@ impl Proxy {
     /// # Errors
     /// [`ClientError`] if a partition does not reply in time, or if a limit is reached.
     pub async fn keep_alive(&self, id: LeaseId) -> Result<Option<u64>, ClientError> {
-        let Some(Lease { home, state, .. }) = self.read_lease(id).await? else {
+        self.renew(id, self.read_lease(id).await?).await
+    }
+
+    /// A keep-alive of the `lease` that was read. It never renews a later lease with the same id.
+    pub(super) async fn renew(&self, id: LeaseId, lease: Option<Lease>) -> Result<Option<u64>, ClientError> {
+        let Some(Lease { home, state, .. }) = lease else {
             return Ok(None);
         };
         if let Home::Open { ttl_ms } = state {
