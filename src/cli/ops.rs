@@ -154,15 +154,14 @@ pub async fn try_lock(args: TryLockArgs, client: &Client, output: Output) -> Res
     if may_stay_closed || matches!(answer, Err(ClientError::Unknown { .. })) {
         note(format_args!(
             "owner {owner} may block {name} for up to {time:?}; check with `kapu get`. If no work of this owner runs, free it with \
-             `kapu unlock {name} --owner {owner}`",
+             `kapu unlock NAME --owner OWNER`",
             name = args.name,
             time = args.ttl.saturating_add(args.lock_delay)
         ));
-    }
-    let outcome = answer?;
-    if matches!(outcome, Outcome::Busy(_) | Outcome::Paused { .. }) {
+    } else if matches!(answer, Ok(Outcome::Busy(_) | Outcome::Paused { .. }) | Err(_)) {
         warning_about_lost_attempt(client, &owner).iter().for_each(note);
     }
+    let outcome = answer?;
     if outcome == Outcome::LockDoesNotExist && owner.session().is_some() {
         return Err(ClientError::NoSession(owner).into());
     }
