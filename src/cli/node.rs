@@ -200,7 +200,7 @@ fn check_leaders(view: &ClusterView) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The cluster needs time to notice a failure. Until then, it would count on the dead node, and remove the live `node`.
+/// The cluster needs time to notice a failure. Until then, it would count on the dead node, and empty the live `node`.
 async fn await_detection_of_failures(view: &ClusterView, node: NodeId) {
     let silent = view.members().map(|info| info.node).find(|id| !view.has_replied(*id));
     if let Some(silent) = silent.filter(|_| view.has_replied(node)) {
@@ -209,7 +209,8 @@ async fn await_detection_of_failures(view: &ClusterView, node: NodeId) {
             .unwrap_or(0)
             .saturating_mul(limits::SILENT_AFTER_TIMEOUTS + 1);
         note(format_args!(
-            "node {silent} does not reply; waiting {wait_ms} ms, so that the cluster notices it"
+            "node {silent} does not reply; waiting {wait_ms} ms, so that the cluster notices it. Node {node} is live, and \
+             nothing has changed yet; Ctrl-C stops this command"
         ));
         SystemClock.sleep(Duration::from_millis(wait_ms)).await;
     }
@@ -271,7 +272,9 @@ fn check_memory(view: &ClusterView, node: NodeId) -> Result<(), Failure> {
 }
 
 async fn drain(client: &Client, node: NodeId, view: &ClusterView, timeout: Duration) -> Result<Exit, Failure> {
-    check_memory(&view.ask_through_others(client).await, node)?;
+    let view = view.ask_through_others(client).await;
+    await_detection_of_failures(&view, node).await;
+    check_memory(&view, node)?;
     client.administrator().begin_drain(node).await?;
     let brief = client.administrator().with_timeout(PROGRESS_EVERY);
     await_moves(client, (node, "draining"), timeout, async || {

@@ -226,16 +226,18 @@ def test_a_follower_warns_if_its_leader_lacks_the_first_token(tmp_path, leader_h
         assert follower.log.read_text().count(warning) == (0 if leader_has_it else 1)
 
 
-def test_a_removal_notices_a_node_that_has_just_died(tmp_path):
+@pytest.mark.parametrize(("command", "nodes", "replication"), [("remove", 5, 5), ("drain", 4, 3)])
+def test_a_command_notices_a_node_that_has_just_died(tmp_path, command, nodes, replication):
     """Symptom: a script killed node 5 and removed node 1. The cluster still counted on node 5, and did not refuse."""
-    with Cluster(tmp_path, *[["--replication", 5, "--election-timeout", "1s"]] * 5, partitions=1) as cluster:
+    flags = ["--replication", replication, "--election-timeout", "1s"]
+    with Cluster(tmp_path, *[flags] * nodes, partitions=1) as cluster:
         endpoints = ["--endpoints", cluster.addresses[1]]
         # The election after the death of a leader would give the cluster time to notice it.
         for partition in (0, "system"):
             kapu("partition", "transfer", partition, "--to", 2, *endpoints)
-        poll(lambda: kapu("node", "list", *endpoints).count("up to date") == 5)
-        cluster.nodes[4].kill()
-        assert "node 5" in kapu("node", "remove", 1, *endpoints, code=1)
+        poll(lambda: kapu("node", "list", *endpoints).count("up to date") == nodes)
+        cluster.nodes[-1].kill()
+        assert f"node {nodes} is down" in kapu("node", command, 1, *endpoints, code=1)
 
 
 def test_a_learner_is_removed_although_the_system_partition_cannot_finish_its_move(tmp_path):
