@@ -125,8 +125,7 @@ impl NodeHandle {
         } else if map.nodes.contains_key(&node) {
             Err(AdminError::Refused(format!("the removal of node {node} was cancelled")))
         } else if map.has_forgotten(node) && !self.0.roster.was_removed(node) {
-            // The system partition removes the node last. In a cluster of two, the other node needs its vote until
-            // then.
+            // The system partition removes the node last.
             Ok(AdminReply::Begun)
         } else {
             Ok(AdminReply::Done)

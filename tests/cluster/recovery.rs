@@ -158,11 +158,16 @@ async fn nodes_that_never_got_the_cluster_map_find_a_second_cluster_at_its_peer_
 /// Symptom: the errors advised to stop the cluster, and then to give `--first-token`. Neither helped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_node_is_not_recovered() {
-    // With two nodes, a commit needs both. So node 2 has its own removal in its log.
-    let mut cluster = Cluster::start_with(2, 1).await;
-    cluster.remove(NodeId(2)).await;
-    let output = recover(&cluster, NodeId(2), &["--yes", "--first-token=7000"]).await;
-    let (code, words) = (output.status.code(), stderr(&output));
+    let (code, words) = until("a node has its own removal in its log", async || {
+        let mut cluster = Cluster::start_with(2, 1).await;
+        cluster.remove(NodeId(2)).await;
+        let output = recover(&cluster, NodeId(2), &["--yes", "--first-token=7000"]).await;
+        let (code, words) = (output.status.code(), stderr(&output));
+        // No commit needs a node without a vote, so it may learn of its removal from a refusal. That is the next test.
+        let lacks_entry = code == Some(1) && words.contains("This node was removed from that cluster");
+        (!lacks_entry).then_some((code, words))
+    })
+    .await;
     assert!(code == Some(1) && words.contains("it was removed"), "{words}");
 }
 
