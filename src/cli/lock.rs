@@ -132,38 +132,34 @@ pub async fn run(args: LockArgs, client: &Client) -> Result<Exit, Failure> {
         stop = signals.next() => return Ok(withdraw(client, &args.names, &owner, HoldId::Any, stop).await),
         guards = acquire.acquire() => finish_unlocks(client, guards).await,
     };
-    match guards.map_err(|error| refused(&args, &owner, error))? {
-        Some(guards) => {
+    let failure = match guards {
+        Ok(Some(guards)) => {
             let times = Times {
                 grace: args.work.grace,
                 at_least: args.at_least,
                 at_most: args.at_most,
             };
-            work::run(&args.work.command, guards, &mut signals, times).await
+            return work::run(&args.work.command, guards, &mut signals, times).await;
         }
-        None if args.quiet => Ok(Exit::NotHad),
-        None => {
-            warning_about_lost_attempt(client, &owner).iter().for_each(note);
-            Err(not_had(&args, client).await)
-        }
-    }
+        Ok(None) if args.quiet => return Ok(Exit::NotHad),
+        Ok(None) => not_had(&args, client).await,
+        Err(error @ ClientError::Unknown { .. }) => return Err(unknown_result(&args, &owner, error)),
+        // A limit of the cluster is reached, so the command does not get the lock.
+        Err(ClientError::Full(full)) => Failure::new(Exit::NotHad, full),
+        Err(error) => error.into(),
+    };
+    warning_about_lost_attempt(client, &owner).iter().for_each(note);
+    Err(failure)
 }
 
-fn refused(args: &LockArgs, owner: &Owner, error: ClientError) -> Failure {
-    match error {
-        // A limit of the cluster is reached, so the command does not get the lock.
-        ClientError::Full(full) => Failure::new(Exit::NotHad, full),
-        ClientError::Unknown { .. } => {
-            let (names, time) = (args.names(), args.ttl.saturating_add(args.work.lock_delay));
-            Failure {
-                message: format!(
-                    "{error}. So owner {owner} may block {names} for up to {time:?}, although the command has not run; \
-                     run `kapu unlock NAME --owner {owner}` for each name"
-                ),
-                ..error.into()
-            }
-        }
-        error => error.into(),
+fn unknown_result(args: &LockArgs, owner: &Owner, error: ClientError) -> Failure {
+    let (names, time) = (args.names(), args.ttl.saturating_add(args.work.lock_delay));
+    Failure {
+        message: format!(
+            "{error}. So owner {owner} may block {names} for up to {time:?}, although the command has not run; \
+             run `kapu unlock NAME --owner {owner}` for each name"
+        ),
+        ..error.into()
     }
 }
 

@@ -2,8 +2,6 @@
 
 import contextlib
 import queue
-import socket
-import threading
 
 import grpc
 import pytest
@@ -12,54 +10,8 @@ from etcd.election_pb2 import CampaignRequest, LeaderRequest, ProclaimRequest
 from kapu.v1.lock_pb2 import LockRequest, PipelineReply, PipelineRequest
 
 from nodes import LONG_MS, TIMEOUT, Cluster, free_address, poll
+from relay import Relay
 from secure import SecureCluster
-
-
-class Relay:
-    """Passes connections on to `target`. The first one that sends `marker` is silent until `release`.
-
-    With `disconnects`, its caller sees the end of the connection at once, and the target does not. `has_reacted` is
-    set when the target has then replied, or has closed the connection.
-    """
-
-    def __init__(self, address, target):
-        self.marker, self.release, self.disconnects = None, threading.Event(), False
-        self.has_reacted = threading.Event()
-        self.listener = socket.create_server(("127.0.0.1", int(address.split(":")[1])))
-        threading.Thread(target=self.accept, args=[tuple(target.split(":"))], daemon=True).start()
-
-    def accept(self, target):
-        with contextlib.suppress(OSError):
-            while True:
-                caller, _ = self.listener.accept()
-                with contextlib.suppress(ConnectionError):
-                    node, is_silent = socket.create_connection(target), threading.Event()
-                    for ends in (caller, node), (node, caller):
-                        threading.Thread(target=self.copy, args=[*ends, is_silent], daemon=True).start()
-
-    def copy(self, source, sink, is_silent):
-        with contextlib.suppress(OSError), sink:
-            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while data := self.receive(source, is_silent):
-                sink.sendall(data)
-                if self.disconnects and is_silent.is_set():
-                    # A node may drop requests that arrive together with the end of their connection.
-                    self.has_reacted.wait()
-            sink.shutdown(socket.SHUT_RDWR)
-        if is_silent.is_set():
-            self.has_reacted.set()
-
-    def receive(self, source, is_silent):
-        """The end of the connection waits, too."""
-        data = source.recv(65536)
-        if (marker := self.marker) and marker in data:
-            self.marker = None
-            is_silent.set()
-            if self.disconnects:
-                source.shutdown(socket.SHUT_RDWR)
-        if is_silent.is_set():
-            self.release.wait()
-        return data
 
 
 @contextlib.contextmanager
