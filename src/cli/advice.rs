@@ -288,7 +288,7 @@ pub fn lacks_memory(view: &ClusterView, node: NodeId) -> Option<String> {
     zones.retain(|id, _| view.has_replied(*id));
     let (count, replication) = (zones.len() as u64, u64::from(own.replication));
     let zone_count = BTreeSet::from_iter(zones.values()).len() as u64;
-    let bytes: u64 = view.leaders().map(|(_, replica)| replica.state_bytes).sum();
+    let bytes = state_bytes(view);
     view.statuses().filter(|_| count >= replication).find_map(|status| {
         let (other, limit) = (status.node_id, status.state_bytes_max);
         let zone = zones.get(&other)?;
@@ -300,6 +300,18 @@ pub fn lacks_memory(view: &ClusterView, node: NodeId) -> Option<String> {
              Add a node first, or raise --state-bytes-max on every node"
         ))
     })
+}
+
+/// The memory for one replica of each partition. The leader of a partition may have just died; then its largest replica
+/// counts.
+fn state_bytes(view: &ClusterView) -> u64 {
+    let mut by_partition = BTreeMap::new();
+    for (_, replica) in view.replicas() {
+        let largest = by_partition.entry(replica.partition).or_default();
+        *largest = replica.state_bytes.max(*largest);
+    }
+    by_partition.extend(view.leaders().map(|(_, leader)| (leader.partition, leader.state_bytes)));
+    by_partition.values().sum()
 }
 
 /// Warns of partitions whose time is far ahead of the `wall` clock of this machine.

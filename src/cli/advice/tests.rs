@@ -64,6 +64,21 @@ fn a_node_stays_if_the_others_have_no_memory_for_its_replicas() {
     assert_eq!([899, 900].map(lacks), [true, false]);
 }
 
+/// Symptom: a drain right after the death of a leader passed the check, and then no node granted locks.
+#[test]
+fn a_partition_without_a_leader_needs_memory_too() {
+    let lacks = |state_bytes_max| {
+        let answer = |node| {
+            let mut status = status(node, &[(Role::Follower, 1)]);
+            (status.replication, status.state_bytes_max) = (2, state_bytes_max);
+            status.partitions[0].state_bytes = if node == 2 { 900 } else { 0 };
+            (format!("h{node}:1"), Ok(status))
+        };
+        lacks_memory(&ClusterView::of((1..=3).map(answer).collect()), NodeId(3)).is_some()
+    };
+    assert_eq!([899, 900].map(lacks), [true, false]);
+}
+
 /// Symptom: after a drain, the other node of the same zone was far above its memory limit.
 #[test]
 fn the_last_node_of_a_zone_needs_memory_for_all_partitions() {
