@@ -200,7 +200,8 @@ fn check_leaders(view: &ClusterView) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The cluster needs time to notice a failure. Until then, it would count on the dead node, and empty the live `node`.
+/// Waits until the cluster has noticed a node that does not reply. Before that, the cluster counts it as live, and
+/// could accept a removal or a drain of `node` that leaves too few nodes.
 async fn await_detection_of_failures(view: &ClusterView, node: NodeId) {
     let silent = view.members().map(|info| info.node).find(|id| !view.has_replied(*id));
     if let Some(silent) = silent.filter(|_| view.has_replied(node)) {
@@ -209,8 +210,8 @@ async fn await_detection_of_failures(view: &ClusterView, node: NodeId) {
             .unwrap_or(0)
             .saturating_mul(limits::SILENT_AFTER_TIMEOUTS + 1);
         note(format_args!(
-            "node {silent} does not reply; waiting {wait_ms} ms, so that the cluster notices it. Node {node} is live, and \
-             nothing has changed yet; Ctrl-C stops this command"
+            "node {silent} does not reply; waiting {wait_ms} ms until the cluster notices that. This command has not \
+             changed the live node {node} yet; press Ctrl-C to cancel it"
         ));
         SystemClock.sleep(Duration::from_millis(wait_ms)).await;
     }
@@ -273,7 +274,10 @@ fn check_memory(view: &ClusterView, node: NodeId) -> Result<(), Failure> {
 
 async fn drain(client: &Client, node: NodeId, view: &ClusterView, timeout: Duration) -> Result<Exit, Failure> {
     let view = view.ask_through_others(client).await;
-    await_detection_of_failures(&view, node).await;
+    // A repeated command must not suggest that Ctrl-C cancels the drain.
+    if view.members().any(|info| info.node == node && info.takes_replicas()) {
+        await_detection_of_failures(&view, node).await;
+    }
     check_memory(&view, node)?;
     client.administrator().begin_drain(node).await?;
     let brief = client.administrator().with_timeout(PROGRESS_EVERY);

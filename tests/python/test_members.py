@@ -240,12 +240,21 @@ def test_a_command_notices_a_node_that_has_just_died(tmp_path, command, nodes, r
         assert f"node {nodes} is down" in kapu("node", command, 1, *endpoints, code=1)
 
 
+def test_a_repeated_drain_does_not_offer_to_cancel(tmp_path):
+    """Symptom: the command said "nothing has changed yet; Ctrl-C stops this command" of a node without replicas."""
+    with Cluster(tmp_path, *[[]] * 5, partitions=1) as cluster:
+        drain = ["node", "drain", 1, "--timeout=30s", "--endpoints", cluster.addresses[1]]
+        poll(lambda: "is drained" in kapu(*drain, code=None))
+        cluster.nodes[-1].kill()
+        assert "Ctrl-C" not in kapu(*drain)
+
+
 def test_a_learner_is_removed_although_the_system_partition_cannot_finish_its_move(tmp_path):
     """Symptom: node 4 should replace the dead node 2, but died, too. Its removal waited for the vote of node 5."""
     with Cluster(tmp_path, [], [], [], partitions=1) as cluster:
         endpoints = ["--endpoints", cluster.addresses[0]]
 
-        def join_and_wait_for_a_vote(number):
+        def join_and_wait_for_a_planned_vote(number):
             node = cluster.start_newcomer(join=cluster.addresses[0])
             # The columns are: node, peer address, zone, priority, voter of, moving.
             row = re.compile(rf"^{number} +\S+ +- +1 +0 +1 .*up to date", re.MULTILINE)
@@ -254,6 +263,6 @@ def test_a_learner_is_removed_although_the_system_partition_cannot_finish_its_mo
 
         cluster.nodes[1].kill()
         poll(lambda: "node 2 does not reply" in kapu("node", "list", *endpoints, code=None))
-        join_and_wait_for_a_vote(4).kill()
-        join_and_wait_for_a_vote(5)
+        join_and_wait_for_a_planned_vote(4).kill()
+        join_and_wait_for_a_planned_vote(5)
         kapu("node", "remove", 4, "--timeout=30s", *endpoints)
