@@ -133,10 +133,21 @@ pub async fn run_node(
             output.print(&list)?;
             let about_dead = advice::about_missing_nodes(&view).or_else(|| list.advice(&view));
             about_dead.iter().chain(&advice::about_placement(&view)).for_each(note);
-            Ok(Exit::Yes)
         }
-        NodeCommand::Remove { id } => remove(&client, NodeId(id), &view, timeout).await,
-        NodeCommand::Drain { id } => drain(&client, NodeId(id), &view, timeout).await,
+        NodeCommand::Remove { id } => {
+            remove(&client, NodeId(id), &view, timeout).await?;
+            output.print(&NodeChange {
+                node: id,
+                result: "removed",
+            })?;
+        }
+        NodeCommand::Drain { id } => {
+            drain(&client, NodeId(id), &view, timeout).await?;
+            output.print(&NodeChange {
+                node: id,
+                result: "drained",
+            })?;
+        }
         NodeCommand::Keep { id } => {
             client.administrator().keep_node(NodeId(id)).await?;
             note(match view.members().find(|info| info.node == NodeId(id)) {
@@ -144,9 +155,13 @@ pub async fn run_node(
                 Some(info) if info.is_draining => format!("node {id} gets replicas again"),
                 _ => format!("node {id} is not being removed or drained"),
             });
-            Ok(Exit::Yes)
+            output.print(&NodeChange {
+                node: id,
+                result: "kept",
+            })?;
         }
     }
+    Ok(Exit::Yes)
 }
 
 /// Runs `kapu partition`.
@@ -243,7 +258,7 @@ async fn check_and_begin_removal(client: &Client, node: NodeId, view: &ClusterVi
     Ok(())
 }
 
-async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Duration) -> Result<Exit, Failure> {
+async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Duration) -> Result<(), Failure> {
     // A repeated command only waits. A refusal would suggest that the node stays.
     if !view.members().any(|info| info.node == node && info.is_leaving) {
         check_and_begin_removal(client, node, view).await?;
@@ -265,14 +280,14 @@ async fn remove(client: &Client, node: NodeId, view: &ClusterView, timeout: Dura
         .or_else(|| advice::few_nodes(&view))
         .iter()
         .for_each(note);
-    Ok(Exit::Yes)
+    Ok(())
 }
 
 fn check_memory(view: &ClusterView, node: NodeId) -> Result<(), Failure> {
     advice::lacks_memory(view, node).map_or(Ok(()), |why| Err(Failure::new(Exit::No, why)))
 }
 
-async fn drain(client: &Client, node: NodeId, view: &ClusterView, timeout: Duration) -> Result<Exit, Failure> {
+async fn drain(client: &Client, node: NodeId, view: &ClusterView, timeout: Duration) -> Result<(), Failure> {
     let view = view.ask_through_others(client).await;
     // A repeated command must not suggest that Ctrl-C cancels the drain.
     if view.members().any(|info| info.node == node && info.takes_replicas()) {
@@ -293,7 +308,7 @@ async fn drain(client: &Client, node: NodeId, view: &ClusterView, timeout: Durat
         false => format!("node {node} is drained, but another command may be removing it; see `kapu node list`"),
     });
     advice::zones(&view).iter().for_each(note);
-    Ok(Exit::Yes)
+    Ok(())
 }
 
 impl From<AdminError> for Failure {
@@ -313,6 +328,20 @@ impl From<AdminError> for Failure {
             _ => "",
         };
         Self::new(exit, format_args!("{error}{advice}"))
+    }
+}
+
+/// The result of `kapu node remove`, `drain` and `keep`.
+#[derive(Debug, Serialize)]
+struct NodeChange {
+    node: u64,
+    result: &'static str,
+}
+
+impl Report for NodeChange {
+    /// People read the messages on stderr, which also say what to do next.
+    fn text(&self) -> String {
+        String::new()
     }
 }
 

@@ -240,6 +240,15 @@ def test_a_command_notices_a_node_that_has_just_died(tmp_path, command, nodes, r
         assert f"node {nodes} is down" in kapu("node", command, 1, *endpoints, code=1)
 
 
+def test_changes_of_a_node_print_json_for_scripts(tmp_path):
+    """Symptom: with `--output json`, these commands printed nothing, and the JSON parser of a script failed."""
+    with Cluster(tmp_path, *[[]] * 4, partitions=1) as cluster:
+        options = ["--output=json", "--timeout=30s", "--endpoints", cluster.addresses[0]]
+        for command, result in ("drain", "drained"), ("keep", "kept"), ("remove", "removed"):
+            expected = f'{{"node":4,"result":"{result}"}}\n'
+            poll(lambda: kapu("node", command, 4, *options, code=None), lambda output: output.startswith(expected))
+
+
 def test_a_repeated_drain_does_not_offer_to_cancel(tmp_path):
     """Symptom: the command said "nothing has changed yet; Ctrl-C stops this command" of a node without replicas."""
     with Cluster(tmp_path, *[[]] * 5, partitions=1) as cluster:
