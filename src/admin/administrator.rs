@@ -265,6 +265,7 @@ impl Administrator {
         let mut endpoints = self.endpoints.iter().cycle();
         let mut hinted: Option<String> = None;
         let mut may_take_effect = false;
+        let mut last_error = None;
         loop {
             let is_hinted = hinted.is_some();
             let endpoint = hinted.take().or_else(|| endpoints.next().cloned());
@@ -281,7 +282,10 @@ impl Administrator {
                     AdminError::NotNow("it was started and is not complete yet".to_owned())
                 }
                 Err(AdminError::Unknown(reason)) if !request.is_change() => {
-                    AdminError::Unreachable(format!("the request to {endpoint} failed: {reason}"))
+                    // If the attempt had only the rest of the time, its node may be healthy.
+                    let was_short = timeout < self.timeout.min(ADMIN_TIMEOUT_MAX) / 2;
+                    let failed = || AdminError::Unreachable(format!("the request to {endpoint} failed: {reason}"));
+                    last_error.filter(|_| was_short).unwrap_or_else(failed)
                 }
                 Err(AdminError::Unreachable(reason)) if is_hinted => AdminError::Unreachable(format!(
                     "the leader does not answer at its client address {endpoint}: {reason}. If the address is wrong, stop that node, and repeat the \
@@ -303,6 +307,7 @@ impl Administrator {
                     false => why,
                 });
             }
+            last_error = Some(why);
             self.clock.sleep(PAUSE).await;
         }
     }
@@ -425,6 +430,43 @@ mod tests {
     async fn error_of(step: RemovalStep, first: &AdminError, later: &AdminError) -> AdminError {
         let request = AdminRequest::Remove(NodeId(4), step);
         failing(first, later).administer(request, |_| true).await.unwrap_err()
+    }
+
+    /// Reports after this time that the change has begun.
+    struct Slow(Duration);
+
+    impl AdminCaller for Slow {
+        fn administer(
+            &self,
+            _: &str,
+            _: ClusterId,
+            _: AdminRequest,
+            timeout: Duration,
+        ) -> BoxFuture<'static, Result<AdminReply, AdminError>> {
+            let (sleep, is_in_time) = (paused::clock().sleep(self.0.min(timeout)), self.0 <= timeout);
+            Box::pin(async move {
+                sleep.await;
+                let lost = AdminError::Unknown("no answer in time".to_owned());
+                is_in_time.then_some(AdminReply::Begun).ok_or(lost)
+            })
+        }
+
+        fn status(&self, _: &str, _: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
+            Box::pin(pending())
+        }
+    }
+
+    /// Symptom: a slow removal blamed a running node with "no answer in time". Cause: the last attempt had only a few
+    /// milliseconds.
+    #[tokio::test(start_paused = true)]
+    async fn an_attempt_with_little_time_does_not_blame_its_node() {
+        for (reply_ms, expected) in [(400, "is not complete yet"), (1_100, "no answer in time")] {
+            let caller = Arc::new(Slow(Duration::from_millis(reply_ms)));
+            let administrator = Administrator::new(caller, paused::clock(), vec!["a".into()]);
+            let brief = administrator.with_timeout(Duration::from_secs(1));
+            let error = brief.await_removal(NodeId(4)).await.unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
     }
 
     /// Symptom: a node with a wrong id tried to join for ever, because the first endpoint lost all replies.
