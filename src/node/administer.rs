@@ -125,7 +125,7 @@ impl NodeHandle {
         } else if map.nodes.contains_key(&node) {
             Err(AdminError::Refused(format!("the removal of node {node} was cancelled")))
         } else if map.has_forgotten(node) && !self.0.roster.was_removed(node) {
-            // The system partition removes the node last.
+            // The node is still a learner of the system partition. Its peers refuse it only after that.
             Ok(AdminReply::Begun)
         } else {
             Ok(AdminReply::Done)

@@ -180,7 +180,7 @@ impl NodeRoster {
         member.is_some_and(|member| member.address == address && member.priority == priority)
     }
 
-    /// Whether `node` has a vote in the system partition, or may get it back because its loss is not applied yet.
+    /// Whether `node` has a vote in the system partition. A vote counts until the change that removes it is applied.
     #[must_use]
     pub fn may_vote(&self, node: NodeId) -> bool {
         let has_vote = |members: &Members| members.newest.has_vote(node) || members.applied.has_vote(node);
@@ -278,8 +278,7 @@ impl State {
         }
     }
 
-    /// Whether the cluster map says that all partitions have removed `node`, and the system partition has removed it
-    /// too: its vote there may be needed until then.
+    /// Whether the map has forgotten `node`, and the system partition no longer has it as a learner.
     fn was_removed(&self, node: NodeId) -> bool {
         let is_out = |members: &Members| {
             let mut both = [&members.newest, &members.applied].into_iter();

@@ -15,7 +15,7 @@ use crate::hlc::SharedHybridClock;
 use crate::metrics::Metrics;
 use crate::partition::core::{AppliedEntry, Core, Effects, Flush, Members};
 use crate::partition::event::Event;
-use crate::partition::event_loop::{LoopWrites, SharedEffects};
+use crate::partition::event_loop::{LoopEffects, LoopWrites};
 use crate::partition::failure::Failure;
 use crate::partition::fetcher::Fetcher;
 use crate::partition::log_clock::Now;
@@ -192,18 +192,18 @@ impl Actor {
         Turn { flush, is_last }
     }
 
-    /// Applies the committed entries, and leaves messages, late writes and compactions in `together`, for the loop.
+    /// Applies the committed entries, and leaves messages, late writes and compactions in `loop_effects`.
     /// Breaks if the partition stops.
-    pub(super) fn end_turn(&mut self, turn: Turn, together: &mut SharedEffects) -> ControlFlow<()> {
+    pub(super) fn end_turn(&mut self, turn: Turn, loop_effects: &mut LoopEffects) -> ControlFlow<()> {
         let effects = self.core.end_flush(turn.flush);
-        match self.carry_out(effects, together) {
+        match self.carry_out(effects, loop_effects) {
             ControlFlow::Continue(()) if !turn.is_last => ControlFlow::Continue(()),
             _ => ControlFlow::Break(()),
         }
     }
 
     /// Executes the effects of the core. Breaks if the partition must stop.
-    fn carry_out(&mut self, effects: Effects, together: &mut SharedEffects) -> ControlFlow<()> {
+    fn carry_out(&mut self, effects: Effects, loop_effects: &mut LoopEffects) -> ControlFlow<()> {
         let Effects {
             late_writes,
             send,
@@ -238,11 +238,13 @@ impl Actor {
             let _ = self.shared.hybrid.observe(stamped);
         }
         let partition = self.partition;
-        together.late_writes.add(self.mailbox.slot(), partition, late_writes);
-        together
+        loop_effects
+            .late_writes
+            .add(self.mailbox.slot(), partition, late_writes);
+        loop_effects
             .messages
             .extend(send.into_iter().map(|message| (partition, message)));
-        together.compact.extend(compact.map(|through| (partition, through)));
+        loop_effects.compact.extend(compact.map(|through| (partition, through)));
         for fetch in fetch {
             self.shared.fetcher.fetch(partition, fetch, &self.mailbox);
         }

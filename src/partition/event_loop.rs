@@ -24,7 +24,7 @@ const EVENTS_MAX: usize = 4096;
 
 /// The effects of all partitions in one iteration. The loop executes them together.
 #[derive(Default)]
-pub(super) struct SharedEffects {
+pub(super) struct LoopEffects {
     /// The writes that are only known after entries were applied, such as a new stamp of log time.
     pub late_writes: LoopWrites,
     pub messages: Vec<(PartitionId, Message)>,
@@ -119,18 +119,18 @@ impl EventLoop {
 
     /// Lets the partitions apply their committed entries, and executes their other effects.
     fn end_turns(&mut self, watch: &mut PanicWatch) {
-        let mut together = SharedEffects::default();
+        let mut loop_effects = LoopEffects::default();
         for (slot, turn) in self.turns.drain(..) {
             let actor = self.actors[slot].as_mut().expect("a partition stops only here");
             watch.0 = actor.partition();
-            if actor.end_turn(turn, &mut together).is_continue() {
+            if actor.end_turn(turn, &mut loop_effects).is_continue() {
                 self.sleepers.update(slot, actor.summary());
             } else {
                 self.sleepers.update(slot, Summary::default());
                 self.actors[slot] = None;
             }
         }
-        self.carry_out(together);
+        self.carry_out(loop_effects);
     }
 
     /// Passes a letter to its partition. If the partition has stopped, the letter is dropped.
@@ -219,17 +219,17 @@ impl EventLoop {
         })
     }
 
-    fn carry_out(&self, together: SharedEffects) {
-        let SharedEffects {
+    fn carry_out(&self, loop_effects: LoopEffects) {
+        let LoopEffects {
             late_writes,
             messages,
             compact,
-        } = together;
+        } = loop_effects;
         self.write(late_writes);
         if !messages.is_empty() {
             self.shared.outbound.send(messages);
         }
-        // The writes may contain these entries, so this comes after them.
+        // Compact after the write: `late_writes` may contain the entries that are removed.
         for (partition, through) in compact {
             self.shared.log.compact(partition, through);
         }

@@ -278,8 +278,8 @@ impl Forwarder {
         timeout: Duration,
     ) -> Result<Outcome, RequestError> {
         let partition = request.partition(self.node().partitions());
-        // `timeout` is 3/4 of the timeout of the client, and this node waits 5/4 of `timeout`. That leaves 1/16 of the
-        // client's timeout to send the error.
+        // Wait a quarter longer than the leader, so that its refusal can arrive. For gRPC, that is still within the
+        // timeout of the client (`wire::timeout_for_node`).
         let patience = timeout.saturating_add(timeout / 4);
         if leader == self.node().id() {
             return tokio::select! {

@@ -163,7 +163,8 @@ async fn a_removed_node_is_not_recovered() {
         cluster.remove(NodeId(2)).await;
         let output = recover(&cluster, NodeId(2), &["--yes", "--first-token=7000"]).await;
         let (code, words) = (output.status.code(), stderr(&output));
-        // No commit needs a node without a vote, so it may learn of its removal from a refusal. That is the next test.
+        // Node 2 has no vote at the end, so it may stop before it gets that entry. Then try a new cluster; the next
+        // test covers that case.
         let lacks_entry = code == Some(1) && words.contains("This node was removed from that cluster");
         (!lacks_entry).then_some((code, words))
     })

@@ -45,7 +45,7 @@ use crate::client::{ClientError, List};
 use crate::limits;
 use crate::lock::{Acquire, Command, ListRange, Listed, Outcome, Request};
 use crate::types::{AcquisitionId, FencingToken, Info, LeaseId, Owner, PartitionId, Resource, check_ttl};
-use records::{Home, decode_link};
+use records::{LeaseState, decode_link};
 
 /// The leader accepts a forwarded request for at least 100 ms, even if less of its timeout is left
 /// (`client/grpc/stream_time.rs`). COMPATIBILITY.md rounds the timeout and this margin up to 11 s.
@@ -64,7 +64,7 @@ pub struct LeaseStatus {
 /// What the home session says about its lease.
 struct Lease {
     home: Session,
-    state: Home,
+    state: LeaseState,
     expires_in_ms: u64,
 }
 
@@ -103,7 +103,9 @@ impl Proxy {
             // Consecutive ids cover all partitions. With 62 random bits, they fit into an `i64`. Zero means "no id".
             let first = (self.client.new_acquisition().0 >> 2) + 1;
             let mut ids = (first..first + u64::from(self.partitions)).map(LeaseId);
-            let id = ids.find(|id| is_preferred(self.home(*id))).unwrap_or(LeaseId(first));
+            let id = ids
+                .find(|id| is_preferred(self.home_partition(*id)))
+                .unwrap_or(LeaseId(first));
             let answer = self
                 .client
                 .perform(&self.home_request(id, ttl_ms)?, self.client.timeout())
@@ -126,8 +128,11 @@ impl Proxy {
         while answer.in_doubt && self.client.now() < expiry {
             let renewal = self.client.now() + Duration::from_millis(ttl_ms / 3);
             self.sleep_until(renewal.min(expiry)).await?;
-            let own = self.read_lease(id).await?.filter(|lease| lease.home.token == token);
-            if self.renew(id, own).await?.is_none() {
+            let is_renewed = match self.read_same_lease(id, token).await? {
+                Some(lease) => self.renew(id, lease).await?.is_some(),
+                None => false,
+            };
+            if !is_renewed {
                 let last = "the lease was revoked or has expired before this reply; use another id".to_owned();
                 return Err(ClientError::Unknown { last });
             }
@@ -146,14 +151,17 @@ impl Proxy {
     }
 
     fn home_request(&self, id: LeaseId, ttl_ms: u64) -> Result<Request, ClientError> {
-        let (session, acquisition) = (self.session_name(id, self.home(id)), self.client.new_acquisition());
+        let (session, acquisition) = (
+            self.session_name(id, self.home_partition(id)),
+            self.client.new_acquisition(),
+        );
         let wanted = Acquire::new(
             session,
-            id.session_owner(self.home(id)),
+            id.session_owner(self.home_partition(id)),
             check_ttl(ttl_ms)?,
             acquisition,
         );
-        let info = Home::Open { ttl_ms }.encode();
+        let info = LeaseState::Open { ttl_ms }.encode();
         Ok(Acquire { info, ..wanted }.into())
     }
 
@@ -168,7 +176,7 @@ impl Proxy {
             expires_in_ms,
             home: lease.home,
         };
-        let Home::Open { ttl_ms } = lease.state else {
+        let LeaseState::Open { ttl_ms } = lease.state else {
             return Ok(Some(status(lease.expires_in_ms, 0)));
         };
         let Some(links) = self.links(id, lease.home).await? else {
@@ -188,15 +196,20 @@ impl Proxy {
         Ok(Some(status(ttl_ms, shortest)))
     }
 
+    /// The lease whose home session has `token`. `None` if it has ended, also if a later lease has the same id.
+    async fn read_same_lease(&self, id: LeaseId, token: FencingToken) -> Result<Option<Lease>, ClientError> {
+        Ok(self.read_lease(id).await?.filter(|lease| lease.home.token == token))
+    }
+
     async fn read_lease(&self, id: LeaseId) -> Result<Option<Lease>, ClientError> {
-        let partition = self.home(id);
+        let partition = self.home_partition(id);
         let holder = self
             .client
             .active_holder(self.session_name(id, partition).as_str())
             .await?;
         Ok(holder.and_then(|holder| {
             Some(Lease {
-                state: Home::decode(&holder.info)?,
+                state: LeaseState::decode(&holder.info)?,
                 expires_in_ms: holder.expires_in_ms,
                 home: Session {
                     partition,
@@ -206,7 +219,7 @@ impl Proxy {
         }))
     }
 
-    fn set_info(&self, id: LeaseId, resource: Resource, fencing_token: FencingToken, info: Info) -> Command {
+    fn set_info_command(&self, id: LeaseId, resource: Resource, fencing_token: FencingToken, info: Info) -> Command {
         Command::SetInfo {
             owner: self.lock_owner(id, resource.partition(self.partitions)),
             resource,
@@ -223,7 +236,7 @@ impl Proxy {
             .collect();
         let select = |item: Listed| {
             let id = LeaseId::of_session(item.resource.as_str())?;
-            (self.home(id) == item.resource.partition(self.partitions) && !item.holder.is_lost).then_some(id)
+            (self.home_partition(id) == item.resource.partition(self.partitions) && !item.holder.is_lost).then_some(id)
         };
         self.scan(prefixes, select, count_max).await
     }
@@ -264,10 +277,7 @@ impl Proxy {
                 None => links.unready.push(partition),
             }
         }
-        let is_complete = self
-            .read_lease(id)
-            .await?
-            .is_some_and(|lease| lease.home.token == home.token);
+        let is_complete = self.read_same_lease(id, home.token).await?.is_some();
         Ok(is_complete.then_some(links))
     }
 
@@ -316,7 +326,7 @@ impl Proxy {
         LeaseId::sessions_prefix(&self.identity, partition)
     }
 
-    fn home(&self, id: LeaseId) -> PartitionId {
+    fn home_partition(&self, id: LeaseId) -> PartitionId {
         PartitionId(u32::try_from(id.0 % u64::from(self.partitions)).expect("below a u32"))
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::records::Home;
+use super::records::LeaseState;
 use super::{Links, Session, try_send_each};
 use crate::client::ClientError;
 use crate::client::proxy::Proxy;
@@ -78,7 +78,7 @@ impl Proxy {
                 resource: self.session_name(id, home.partition),
                 owner: id.session_owner(home.partition),
                 fencing_token: home.token,
-                info: Home::Closing.encode(),
+                info: LeaseState::Closing.encode(),
             };
             self.command(mark).await?;
         }

@@ -18,7 +18,7 @@ impl Proxy {
     /// But a node that is cut off may not learn in time that its client has cancelled the call.
     pub async fn lock(&self, id: LeaseId, resource: Resource, info: Info) -> Result<Option<FencingToken>, ClientError> {
         let partition = resource.partition(self.partitions);
-        if partition != self.home(id) && !self.open_session(id, partition).await? {
+        if partition != self.home_partition(id) && !self.open_session(id, partition).await? {
             return Ok(None);
         }
         self.check_leader_if_crowded(&self.session_name(id, partition)).await?;
@@ -87,7 +87,7 @@ impl Proxy {
         token: FencingToken,
         info: Info,
     ) -> Result<bool, ClientError> {
-        let request = Request::Command(self.set_info(id, resource, token, info));
+        let request = Request::Command(self.set_info_command(id, resource, token, info));
         let expiry = self.expiry_of_attempts();
         let answer = self.client.perform(&request, self.client.timeout()).await?;
         let is_set = matches!(answer.outcome, Outcome::Extended { .. });

@@ -2,7 +2,7 @@
 
 use tokio::sync::oneshot;
 
-use super::records::{Home, decode_link, encode_link};
+use super::records::{LeaseState, decode_link, encode_link};
 use super::{Lease, Session, granted, valid_ttl};
 use crate::client::ClientError;
 use crate::client::proxy::{Proxy, stopped};
@@ -19,7 +19,7 @@ impl Proxy {
     pub(super) async fn open_session(&self, id: LeaseId, partition: PartitionId) -> Result<bool, ClientError> {
         let link = Resource::new(&format!(
             "{}{partition}",
-            self.session_name(id, self.home(id)).links_prefix()
+            self.session_name(id, self.home_partition(id)).links_prefix()
         ))?;
         if self.linked_token(&link).await?.is_some() {
             return Ok(true);
@@ -70,7 +70,7 @@ impl Proxy {
             // If the link names another session, that one has ended, and the lease with it.
             Some(token) => Ok(token == session.token),
             None => {
-                let make_ready = self.set_info(id, link, link_token, encode_link(session.token));
+                let make_ready = self.set_info_command(id, link, link_token, encode_link(session.token));
                 Ok(matches!(self.command(make_ready).await?, Outcome::Extended { .. }))
             }
         }
@@ -107,8 +107,8 @@ impl Proxy {
         home: Session,
         partition: PartitionId,
     ) -> Result<bool, ClientError> {
-        let is_open = |now: Lease| now.home.token == home.token && now.state != Home::Closing;
-        if self.read_lease(id).await?.is_some_and(is_open) {
+        let is_open = |now: Lease| now.state != LeaseState::Closing;
+        if self.read_same_lease(id, home.token).await?.is_some_and(is_open) {
             return Ok(false);
         }
         self.close_other(id, home, partition).await.map(|()| true)

@@ -10,7 +10,7 @@ const CLOSING: &str = "-";
 
 /// The information of a home session.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Home {
+pub enum LeaseState {
     Open {
         ttl_ms: u64,
     },
@@ -18,7 +18,7 @@ pub enum Home {
     Closing,
 }
 
-impl Home {
+impl LeaseState {
     pub fn encode(&self) -> Info {
         let info = match self {
             Self::Open { ttl_ms } => Info::new(&ttl_ms.to_string()),
@@ -53,14 +53,17 @@ mod tests {
     #[test]
     fn the_stored_texts_are_pinned() {
         let info = |text| Info::new(text).unwrap();
-        for (text, home) in [("7", Home::Open { ttl_ms: 7 }), ("-", Home::Closing)] {
-            assert_eq!((home.encode(), Home::decode(&info(text))), (info(text), Some(home)));
+        for (text, state) in [("7", LeaseState::Open { ttl_ms: 7 }), ("-", LeaseState::Closing)] {
+            assert_eq!(
+                (state.encode(), LeaseState::decode(&info(text))),
+                (info(text), Some(state))
+            );
         }
-        assert_eq!(Home::decode(&info("7 closing")), Some(Home::Closing));
+        assert_eq!(LeaseState::decode(&info("7 closing")), Some(LeaseState::Closing));
         assert_eq!(encode_link(FencingToken(7)), info("7"));
         assert!(encode_link(FencingToken(u64::MAX)).as_str().len() <= crate::limits::SESSION_INFO_BYTES_RESERVED);
         assert_eq!(decode_link(&info("7")), Some(FencingToken(7)));
         assert_eq!(decode_link(&info("")), None);
-        assert_eq!(Home::decode(&info("0")), None);
+        assert_eq!(LeaseState::decode(&info("0")), None);
     }
 }

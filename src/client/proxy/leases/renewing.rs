@@ -1,6 +1,6 @@
 //! Renews a lease in all its partitions. [`super`] explains the order of the steps.
 
-use super::records::Home;
+use super::records::LeaseState;
 use super::{Lease, Links, Session, try_send_each, valid_ttl};
 use crate::client::ClientError;
 use crate::client::proxy::Proxy;
@@ -20,15 +20,17 @@ impl Proxy {
     /// # Errors
     /// [`ClientError`] if a partition does not reply in time, or if a limit is reached.
     pub async fn keep_alive(&self, id: LeaseId) -> Result<Option<u64>, ClientError> {
-        self.renew(id, self.read_lease(id).await?).await
+        match self.read_lease(id).await? {
+            Some(lease) => self.renew(id, lease).await,
+            None => Ok(None),
+        }
     }
 
-    /// A keep-alive of the `lease` that was read. It never renews a later lease with the same id.
-    pub(super) async fn renew(&self, id: LeaseId, lease: Option<Lease>) -> Result<Option<u64>, ClientError> {
-        let Some(Lease { home, state, .. }) = lease else {
-            return Ok(None);
-        };
-        if let Home::Open { ttl_ms } = state {
+    /// Renews `lease`, but never a later lease with the same id. Closes its sessions if it is being revoked, or has
+    /// lost one.
+    pub(super) async fn renew(&self, id: LeaseId, lease: Lease) -> Result<Option<u64>, ClientError> {
+        let Lease { home, state, .. } = lease;
+        if let LeaseState::Open { ttl_ms } = state {
             match self.renew_all(id, home, ttl_ms).await? {
                 Renewal::Done => return Ok(Some(ttl_ms)),
                 Renewal::HomeEnded => return Ok(None),
