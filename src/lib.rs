@@ -10,9 +10,9 @@
 //! # async fn main() -> Result<(), ClientError> {
 //! let client = Client::from_env().await?;
 //! let lock = client.lock("nightly-report").ttl(Duration::from_secs(30)).wait(Duration::from_secs(10));
-//! let report = lock.with_lock(async |token| write_report(token.0).await).await?;
-//! if report.is_none() {
-//!     println!("another program holds the lock");
+//! match lock.with_lock(async |token| write_report(token.0).await).await {
+//!     Err(ClientError::Busy(_)) => println!("another program holds the lock"),
+//!     result => result?,
 //! }
 //! # Ok(())
 //! # }

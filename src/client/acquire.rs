@@ -102,6 +102,10 @@ impl LockBuilder {
         ReentrantLock::new(self)
     }
 
+    pub(super) fn busy(&self) -> ClientError {
+        ClientError::Busy(vec![self.name.clone()])
+    }
+
     pub(super) const fn client(&self) -> &Client {
         &self.client
     }
@@ -212,8 +216,7 @@ impl LockBuilder {
         self
     }
 
-    /// Acquires the lock, runs `work` with the fencing token, and releases the lock. Returns `None`, without a call of
-    /// `work`, if another owner held the lock until the wait was over.
+    /// Acquires the lock, runs `work` with the fencing token, and releases the lock.
     ///
     /// If the lock is lost, `work` is cancelled: its future is dropped at the `await` where it waits, before this
     /// returns. The client also checks the lease each time that `work` continues after an `await`, so it does not go on
@@ -229,9 +232,9 @@ impl LockBuilder {
     /// ```no_run
     /// # async fn example(client: kapu::Client) -> Result<(), kapu::ClientError> {
     /// let lock = client.lock("nightly-report");
-    /// match lock.with_lock(async |token| write_report(token.0).await).await? {
-    ///     Some(bytes) => println!("wrote {bytes} bytes"),
-    ///     None => println!("another program holds the lock"),
+    /// match lock.with_lock(async |token| write_report(token.0).await).await {
+    ///     Err(kapu::ClientError::Busy(_)) => println!("another program holds the lock"),
+    ///     bytes => println!("wrote {} bytes", bytes?),
     /// }
     /// # Ok(())
     /// # }
@@ -242,29 +245,37 @@ impl LockBuilder {
     /// As [`LockBuilder::acquire`], and [`ClientError::LockLost`] if the lock was lost before `work` was complete. If
     /// that happened during its last step, all of `work` has run, and its result is dropped. The lock is still
     /// released, so no lock delay follows. A failed release is no error; the lock then ends with its lease.
-    pub async fn with_lock<T>(self, work: impl AsyncFnOnce(FencingToken) -> T) -> Result<Option<T>, ClientError> {
-        let Some(guard) = self.acquire().await? else {
-            return Ok(None);
-        };
+    pub async fn with_lock<T>(self, work: impl AsyncFnOnce(FencingToken) -> T) -> Result<T, ClientError> {
+        let guard = self.acquire().await?;
         let result = guard.cancel_if_lost(work(guard.fencing_token())).await;
         let result = result.ok_or(ClientError::LockLost)?;
         // The last step may have blocked the thread until after the lease.
         let was_in_time = guard.is_held();
         // A failure has no consequence: the guard frees the lock in the background.
         let _ = guard.release().await;
-        was_in_time.then_some(Some(result)).ok_or(ClientError::LockLost)
+        was_in_time.then_some(result).ok_or(ClientError::LockLost)
     }
 
-    /// Acquires the lock. Returns `None` if another owner held it until the wait was over. If the lease ended before
-    /// this returns, for example because the process was suspended, the guard is already lost.
+    /// Acquires the lock. If the lease ended before this returns, for example because the process was suspended, the
+    /// guard is already lost.
     ///
     /// If this returns no guard, it has left the line. If it cannot reach the cluster for that, or if its future is
     /// dropped, the client continues in the background.
     ///
     /// # Errors
-    /// [`ClientError`]. With [`ClientError::Unknown`], an attempt may have taken effect; the lock is then freed in the
-    /// background, or at the latest when its lease and its lock delay are over.
-    pub async fn acquire(self) -> Result<Option<LockGuard>, ClientError> {
+    /// [`ClientError::Busy`] if the lock was not free until the wait was over, or another [`ClientError`]. With
+    /// [`ClientError::Unknown`], an attempt may have taken effect; the lock is then freed in the background, or at the
+    /// latest when its lease and its lock delay are over.
+    pub async fn acquire(self) -> Result<LockGuard, ClientError> {
+        let busy = self.busy();
+        self.try_acquire().await?.ok_or(busy)
+    }
+
+    /// Like [`LockBuilder::acquire`], also in how long it waits. But a busy lock is `None`, so check the result.
+    ///
+    /// # Errors
+    /// As [`LockBuilder::acquire`], except for [`ClientError::Busy`].
+    pub async fn try_acquire(self) -> Result<Option<LockGuard>, ClientError> {
         let resource = Resource::new(&self.name)?;
         let ttl_ms = check_ttl(self.ttl)?;
         self.hold_time.at_least.map(check_ttl).transpose()?;

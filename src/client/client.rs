@@ -247,10 +247,9 @@ impl Client {
     /// # async fn example(client: kapu::Client) -> Result<(), kapu::ClientError> {
     /// let accounts = client.lock_all(["account-7", "account-9"]);
     /// let wait = std::time::Duration::from_secs(10);
-    /// if let Some(guards) = accounts.each(|lock| lock.wait(wait)).acquire().await? {
-    ///     println!("both are locked");
-    ///     guards.release().await?;
-    /// }
+    /// let guards = accounts.each(|lock| lock.wait(wait)).acquire().await?;
+    /// println!("both are locked");
+    /// guards.release().await?;
     /// # Ok(())
     /// # }
     /// ```

@@ -1,6 +1,6 @@
 //! Why an operation of the client has no outcome, after all its attempts.
 //!
-//! Each variant is either definite or indefinite. A lock that stayed busy is not an error.
+//! Each variant is either definite or indefinite.
 
 use std::time::Duration;
 
@@ -62,6 +62,9 @@ pub enum ClientError {
     #[doc(hidden)]
     #[error("{0}")]
     NotNow(String),
+    /// Definite: the lock was not free until the wait was over. Has the names of all requested locks.
+    #[error("the lock {} is not free; wait longer, or try again later", .0.join(" or "))]
+    Busy(Vec<String>),
     /// Definite: a limit is reached: for held locks, for the waiters of a lock, or for watchers.
     #[error(transparent)]
     Full(#[from] Full),
@@ -117,7 +120,7 @@ impl ClientError {
         self
     }
 
-    /// Whether the cluster did not answer, or was overloaded. A limit that is reached ([`ClientError::Full`]) does not
+    /// Whether the cluster did not answer, or was overloaded. [`ClientError::Busy`] and [`ClientError::Full`] do not
     /// count.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {

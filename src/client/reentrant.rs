@@ -42,7 +42,15 @@ impl ReentrantLock {
     ///
     /// # Errors
     /// As [`LockBuilder::acquire`].
-    pub async fn acquire(&self) -> Result<Option<ReentrantGuard>, ClientError> {
+    pub async fn acquire(&self) -> Result<ReentrantGuard, ClientError> {
+        self.try_acquire().await?.ok_or_else(|| self.lock.busy())
+    }
+
+    /// The same, but returns `None` if the lock is busy.
+    ///
+    /// # Errors
+    /// As [`LockBuilder::try_acquire`].
+    pub async fn try_acquire(&self) -> Result<Option<ReentrantGuard>, ClientError> {
         let client = self.lock.client();
         let deadline = client.now().saturating_add(self.lock.waits());
         let mut held = self.held.lock().await;
@@ -54,7 +62,7 @@ impl ReentrantLock {
                 // The last guard may have been dropped a moment ago, and frees the lock in the background.
                 let least = earlier.map_or(Duration::ZERO, |_| OWN_RELEASE_MAX);
                 let wait = deadline.saturating_sub(client.now()).max(least);
-                self.lock.clone().wait(wait).acquire().await?.map(Arc::new)
+                self.lock.clone().wait(wait).try_acquire().await?.map(Arc::new)
             }
         };
         *held = guard.as_ref().map(Arc::downgrade);

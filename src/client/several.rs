@@ -38,11 +38,20 @@ impl LockAllBuilder {
         Self { lock, ..self }
     }
 
-    /// Acquires all locks, or none: then it returns `None`. A name that is given twice is locked once.
+    /// Acquires all locks, or none. A name that is given twice is locked once.
     ///
     /// # Errors
     /// As [`LockBuilder::acquire`].
-    pub async fn acquire(self) -> Result<Option<LockGuards>, ClientError> {
+    pub async fn acquire(self) -> Result<LockGuards, ClientError> {
+        let busy = ClientError::Busy(self.names.clone());
+        self.try_acquire().await?.ok_or(busy)
+    }
+
+    /// The same, but returns `None` if a lock is busy.
+    ///
+    /// # Errors
+    /// As [`LockBuilder::try_acquire`].
+    pub async fn try_acquire(self) -> Result<Option<LockGuards>, ClientError> {
         let client = self.lock.client().clone();
         let deadline = client.now().saturating_add(self.lock.waits());
         let (lock, hold_time) = self.lock.split_hold_time();
@@ -75,7 +84,7 @@ async fn acquire_in_order(
     let mut guards = LockGuards(Vec::with_capacity(names.len()));
     for name in names {
         let left = deadline.saturating_sub(lock.client().now());
-        match lock.named(name).wait(left).acquire().await {
+        match lock.named(name).wait(left).try_acquire().await {
             Ok(Some(guard)) => guards.0.push(guard),
             refused => {
                 guards.give_up().await;

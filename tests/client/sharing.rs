@@ -14,7 +14,25 @@ use super::cluster::Health;
 use super::*;
 
 fn acquire(executor: &mut Executor, lock: kapu::client::LockBuilder) -> Option<LockGuard> {
-    executor.block_on(lock.acquire()).unwrap()
+    executor.block_on(lock.try_acquire()).unwrap()
+}
+
+/// Symptom: `let _guard = lock.acquire().await?;` continued without the lock, because a busy lock was `Ok(None)`.
+#[test]
+fn a_busy_lock_is_an_error_of_each_kind_of_acquire() {
+    let (mut executor, cluster, client) = setup();
+    let _held = executor.block_on(client.lock("b").acquire()).unwrap();
+    let (reentrant, several) = (client.lock("b").reentrant(), client.lock_all(["a", "b"]));
+    let busy = ClientError::Busy(vec!["b".to_owned()]);
+    assert_eq!(executor.block_on(client.lock("b").acquire()).unwrap_err(), busy);
+    assert_eq!(
+        executor.block_on(async move { reentrant.acquire().await }).unwrap_err(),
+        busy
+    );
+    let error = executor.block_on(several.acquire()).unwrap_err();
+    assert!(error.is_definite() && !error.is_retryable());
+    assert!(error.to_string().starts_with("the lock a or b is not free"), "{error}");
+    assert_eq!(cluster.holder("a"), None);
 }
 
 #[test]
@@ -47,7 +65,7 @@ fn a_semaphore_has_as_many_holders_as_permits() {
     drop(second);
     // Symptom: a program computed a limit of zero, and one worker ran all the same.
     for permits in [0, 5000] {
-        let refused = executor.block_on(client.lock("workers").permits(permits).acquire());
+        let refused = executor.block_on(client.lock("workers").permits(permits).try_acquire());
         assert!(matches!(refused, Err(ClientError::InvalidInput(_))), "{refused:?}");
     }
 }
@@ -57,10 +75,10 @@ fn several_locks_are_taken_all_or_none() {
     let (mut executor, cluster, client) = setup();
     cluster.apply(&try_lock("b", "other", 5000));
     let both = || client.lock_all(["b", "a", "b"]);
-    assert!(executor.block_on(both().acquire()).unwrap().is_none());
+    assert!(executor.block_on(both().try_acquire()).unwrap().is_none());
     assert_eq!(cluster.holder("a"), None, "it is released again");
     let waits = both().each(|lock| lock.wait(ms(20_000)));
-    let guards = executor.block_on(waits.acquire()).unwrap().unwrap();
+    let guards = executor.block_on(waits.try_acquire()).unwrap().unwrap();
     let names: Vec<_> = guards.guards().iter().map(|guard| guard.resource().as_str()).collect();
     assert_eq!(names, ["b", "a"]);
     assert!(guards.is_held());
@@ -81,7 +99,7 @@ fn programs_that_name_the_same_locks_in_another_order_do_not_block_each_other() 
         let work = async move {
             for _ in 0..5 {
                 let locks = client.lock_all(names).each(|lock| lock.wait(ms(60_000)));
-                let guards = locks.acquire().await.unwrap().unwrap();
+                let guards = locks.try_acquire().await.unwrap().unwrap();
                 world.sleep(ms(10)).await;
                 guards.release().await.unwrap();
                 done.send(()).unwrap();
@@ -129,10 +147,13 @@ fn one_program_may_take_a_reentrant_lock_again() {
     let (mut executor, cluster, client) = setup();
     let lock = client.lock("a").reentrant();
     let again = lock.clone();
-    let first = executor.block_on(async move { lock.acquire().await }).unwrap().unwrap();
+    let first = executor
+        .block_on(async move { lock.try_acquire().await })
+        .unwrap()
+        .unwrap();
     let inner = again.clone();
     let second = executor
-        .block_on(async move { inner.acquire().await })
+        .block_on(async move { inner.try_acquire().await })
         .unwrap()
         .unwrap();
     assert_eq!(first.fencing_token(), second.fencing_token());
@@ -144,8 +165,8 @@ fn one_program_may_take_a_reentrant_lock_again() {
     assert_eq!(cluster.holder("a"), None);
     // Symptom: right after its release, the program was told that another one has the lock.
     let third = executor.block_on(async move {
-        drop(again.acquire().await.unwrap());
-        again.acquire().await.unwrap()
+        drop(again.try_acquire().await.unwrap());
+        again.try_acquire().await.unwrap()
     });
     assert!(third.is_some_and(|guard| guard.is_held()));
 }
@@ -156,7 +177,7 @@ fn the_tasks_of_a_reentrant_lock_wait_at_the_same_time() {
     let (mut executor, cluster, client) = setup();
     cluster.apply(&try_lock("a", "other", 60_000));
     let lock = client.lock("a").wait(ms(1000)).reentrant();
-    let all = async move { futures_util::future::join_all((0..5).map(|_| lock.acquire())).await };
+    let all = async move { futures_util::future::join_all((0..5).map(|_| lock.try_acquire())).await };
     assert!(executor.block_on(all).iter().all(|result| matches!(result, Ok(None))));
     assert!(executor.world.now() < ms(1200), "{:?}", executor.world.now());
 }
@@ -168,7 +189,7 @@ fn a_holder_learns_who_waits_and_that_renewals_fail() {
     let waits = client.lock("a").wait(ms(60_000));
     executor
         .world
-        .spawn("waiter", Box::pin(async move { drop(waits.acquire().await) }));
+        .spawn("waiter", Box::pin(async move { drop(waits.try_acquire().await) }));
     executor.run_for(ms(3100));
     assert_eq!((guard.waiters(), guard.is_late()), (1, false));
     cluster.lock().health = vec![Health::Down; 3];
@@ -314,11 +335,11 @@ fn the_least_and_the_most_time_begin_when_all_locks_are_held() {
             .lock_all(["a", "b"])
             .each(|lock| lock.ttl(ms(3000)).at_least(ms(60_000)).at_most(ms(2000)))
     };
-    assert!(executor.block_on(both().acquire()).unwrap().is_none());
+    assert!(executor.block_on(both().try_acquire()).unwrap().is_none());
     executor.run_for(ms(100));
     assert_eq!(cluster.holder("a"), None);
     let waits = both().each(|lock| lock.wait(ms(20_000)));
-    let guards = executor.block_on(waits.acquire()).unwrap().unwrap();
+    let guards = executor.block_on(waits.try_acquire()).unwrap().unwrap();
     assert!(guards.is_held() && guards.expires_in() > ms(1900));
 }
 

@@ -46,7 +46,7 @@ fn the_result_is_returned_and_the_lock_is_free() {
         assert_eq!(inside.holder("a").unwrap().1, token, "it is renewed");
         "done"
     };
-    assert_eq!(executor.block_on(lock(&client).with_lock(work)), Ok(Some("done")));
+    assert_eq!(executor.block_on(lock(&client).with_lock(work)), Ok("done"));
     assert_eq!(cluster.held(), 0);
 }
 
@@ -55,7 +55,8 @@ fn nothing_runs_without_the_lock() {
     let (mut executor, cluster, client) = setup();
     cluster.apply(&try_lock("a", "other", 60_000));
     let work = async |_| panic!("another owner holds the lock");
-    assert_eq!(executor.block_on(lock(&client).with_lock::<()>(work)), Ok(None));
+    let result = executor.block_on(lock(&client).with_lock::<()>(work));
+    assert_eq!(result, Err(ClientError::Busy(vec!["a".to_owned()])));
 }
 
 #[test]
@@ -95,7 +96,7 @@ fn work_does_not_continue_after_the_machine_slept_past_the_lease() {
 /// Symptom: work that blocked its thread until after the end of the lease was reported as a success.
 #[test]
 fn work_whose_last_step_outlasts_the_lease_has_lost_the_lock() {
-    for (blocks_ms, expected) in [(2_000, Ok(Some(()))), (3_000, Err(ClientError::LockLost))] {
+    for (blocks_ms, expected) in [(2_000, Ok(())), (3_000, Err(ClientError::LockLost))] {
         let (mut executor, _, client) = setup();
         let world = executor.world.clone();
         let work = async move |_| world.suspend(ms(blocks_ms));
@@ -119,7 +120,7 @@ fn complete_work_ends_the_lock_delay_also_if_it_was_late() {
 fn the_result_of_complete_work_is_returned_though_the_cluster_is_gone() {
     let (mut executor, cluster, client) = setup();
     let work = async move |_| cluster.lock().health = vec![Health::Down; 3];
-    assert_eq!(executor.block_on(lock(&client).with_lock(work)), Ok(Some(())));
+    assert_eq!(executor.block_on(lock(&client).with_lock(work)), Ok(()));
 }
 
 #[test]

@@ -67,7 +67,7 @@ async fn clients_of_one_node_use_all_partitions_while_others_fail() {
             .lock(name)
             .ttl(HELD)
             .without_renewal()
-            .acquire()
+            .try_acquire()
             .await
             .unwrap()
             .unwrap();
