@@ -39,6 +39,27 @@ async fn a_job_on_several_machines_runs_once() {
     assert_eq!(stderr(&second), "");
 }
 
+/// Symptom: the example of `CLIENTS.md` took the owner from a refusal, and freed the lock of another program.
+#[tokio::test]
+async fn taking_a_lock_by_hand_leaves_another_holder_alone() {
+    let cluster = Cluster::start(1).await;
+    let mut examples = include_str!("../../CLIENTS.md").split("```sh\n");
+    let example = examples.find(|text| text.contains("kapu try-lock deploy"));
+    let (script, _) = example
+        .and_then(|text| text.split_once("```"))
+        .expect("the example exists");
+    let free = stdout(&run(&mut shell(&cluster, script)).await);
+    assert!(free.contains("unlocked"), "{free}");
+    cluster
+        .run_kapu(&["try-lock", "deploy", "--owner=other", "--ttl=10m"])
+        .await;
+    let busy = stdout(&run(&mut shell(&cluster, script)).await);
+    assert!(
+        busy.starts_with("busy resource=deploy holder=other ") && busy.lines().count() == 1,
+        "{busy}"
+    );
+}
+
 #[tokio::test]
 async fn each_machine_starts_after_one_migration() {
     let cluster = Cluster::start(1).await;
