@@ -106,10 +106,11 @@ def test_a_waiter_has_a_short_lease_until_it_gets_the_lock(follower, client, thr
         poll(lambda: follower.holder(name)["expires_in_ms"] > WAITING_TTL_MAX * 1000)
 
 
-def test_without_a_timeout_a_free_lock_is_granted_and_a_held_one_is_busy(client, name):
+@pytest.mark.parametrize("timeout", [0, 0.0001])
+def test_with_little_time_a_free_lock_is_granted_and_a_held_one_is_busy(client, name, timeout):
     """Symptom: a free lock timed out, too, so a job never ran."""
-    with client.lock(name, LONG, timeout=0), pytest.raises(Busy):
-        client.lock(name, LONG, timeout=0)
+    with client.lock(name, LONG, timeout), pytest.raises(Busy):
+        client.lock(name, LONG, timeout)
 
 
 def test_a_wait_for_a_held_lock_names_the_holder(client, name):
