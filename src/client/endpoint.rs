@@ -96,6 +96,7 @@ fn check_host(host: &str) -> Result<(), &'static str> {
     }
     match host {
         "" => Err("the host is missing; give host:port"),
+        _ if host.contains(' ') => Err("it contains a space; separate endpoints with commas"),
         _ if host.contains(':') => Err("an IPv6 address needs brackets, as in [::1]:2070"),
         _ if host.bytes().all(is_name_byte) => Ok(()),
         _ => Err("the host contains characters that are not allowed in a host name"),
@@ -135,6 +136,7 @@ mod tests {
         assert!(reason("a:70000").contains("1 to 65535"));
         assert!(reason("https://a:1").contains("TLS"));
         assert!(reason("::1:2070").contains("brackets"));
+        assert!(reason("a:1 b:1").contains("commas"));
         assert!(reason("[x]:2070").contains("IPv6"));
         assert!(reason("a/b:1").contains("characters"));
         assert!(reason("user@host:1").contains("characters"));
