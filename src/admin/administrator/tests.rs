@@ -1,0 +1,158 @@
+//! Tests of the retries of an administrator, with scripted nodes.
+
+use std::future::{pending, ready};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::*;
+use crate::clock::paused;
+
+/// The name of an endpoint says how it answers the request for the status of another node.
+#[derive(Default)]
+struct Relays {
+    requests: AtomicUsize,
+}
+
+impl AdminCaller for Relays {
+    fn administer(
+        &self,
+        endpoint: &str,
+        _: ClusterId,
+        _: AdminRequest,
+        _: Duration,
+    ) -> BoxFuture<'static, Result<AdminReply, AdminError>> {
+        match (endpoint, self.requests.fetch_add(1, Ordering::Relaxed)) {
+            ("replies", _) | ("refuses once", 1..) => Box::pin(ready(Ok(AdminReply::Status(Box::default())))),
+            ("hangs", _) => Box::pin(pending()),
+            _ => Box::pin(ready(Err(AdminError::Refused("it is cut off".to_owned())))),
+        }
+    }
+
+    fn status(&self, _: &str, _: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
+        Box::pin(pending())
+    }
+}
+
+async fn finds_status_through(endpoints: &[&str]) -> bool {
+    let endpoints = endpoints.iter().map(ToString::to_string).collect();
+    let administrator = Administrator::new(Arc::new(Relays::default()), paused::clock(), endpoints);
+    administrator.status_of(NodeId(9)).await.is_some()
+}
+
+/// Symptom: `kapu status` asked only the first node, which was the one that was cut off.
+#[tokio::test(start_paused = true)]
+async fn the_status_of_a_node_is_requested_through_the_first_three_endpoints() {
+    assert!(finds_status_through(&["refuses", "hangs", "replies"]).await);
+    assert!(!finds_status_through(&["refuses", "refuses", "refuses", "replies"]).await);
+}
+
+/// Symptom: behind a load balancer with a node that was cut off, each third `kapu status` missed leaders.
+#[tokio::test(start_paused = true)]
+async fn a_single_endpoint_gets_several_requests() {
+    assert!(finds_status_through(&["refuses once"]).await);
+}
+
+/// Fails first with `first`, and then always with `later`.
+struct Failing {
+    first: Mutex<Option<AdminError>>,
+    later: AdminError,
+}
+
+impl AdminCaller for Failing {
+    fn administer(
+        &self,
+        _: &str,
+        _: ClusterId,
+        _: AdminRequest,
+        _: Duration,
+    ) -> BoxFuture<'static, Result<AdminReply, AdminError>> {
+        let first = self.first.lock().unwrap().take();
+        Box::pin(ready(Err(first.unwrap_or_else(|| self.later.clone()))))
+    }
+
+    fn status(&self, _: &str, _: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
+        Box::pin(pending())
+    }
+}
+
+fn failing(first: &AdminError, later: &AdminError) -> Administrator {
+    let (first, later) = (Mutex::new(Some(first.clone())), later.clone());
+    Administrator::new(Arc::new(Failing { first, later }), paused::clock(), vec!["a".into()])
+}
+
+async fn error_of(step: RemovalStep, first: &AdminError, later: &AdminError) -> AdminError {
+    let request = AdminRequest::Remove(NodeId(4), step);
+    failing(first, later).administer(request, |_| true).await.unwrap_err()
+}
+
+/// Reports after this time that the change has begun.
+struct Slow(Duration);
+
+impl AdminCaller for Slow {
+    fn administer(
+        &self,
+        _: &str,
+        _: ClusterId,
+        _: AdminRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<AdminReply, AdminError>> {
+        let (sleep, is_in_time) = (paused::clock().sleep(self.0.min(timeout)), self.0 <= timeout);
+        Box::pin(async move {
+            sleep.await;
+            let lost = AdminError::Unknown("no answer in time".to_owned());
+            is_in_time.then_some(AdminReply::Begun).ok_or(lost)
+        })
+    }
+
+    fn status(&self, _: &str, _: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
+        Box::pin(pending())
+    }
+}
+
+/// Symptom: a slow removal blamed a running node with "no answer in time". Cause: the last attempt had only a few
+/// milliseconds.
+#[tokio::test(start_paused = true)]
+async fn an_attempt_with_little_time_does_not_blame_its_node() {
+    for (reply_ms, expected) in [(400, "is not complete yet"), (1_100, "no answer in time")] {
+        let caller = Arc::new(Slow(Duration::from_millis(reply_ms)));
+        let administrator = Administrator::new(caller, paused::clock(), vec!["a".into()]);
+        let brief = administrator.with_timeout(Duration::from_secs(1));
+        let error = brief.await_removal(NodeId(4)).await.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+/// Symptom: a node with a wrong id tried to join for ever, because the first endpoint lost all replies.
+#[tokio::test(start_paused = true)]
+async fn the_refusal_of_a_new_node_is_final() {
+    let (lost, refused) = (AdminError::Unknown("lost".into()), AdminError::Refused("no".into()));
+    let admitted = failing(&lost, &refused).admit(None, MapNode::default()).await;
+    assert_eq!(admitted, Err(refused));
+}
+
+/// Symptom: after a lost reply, the retry moved the leadership back to the node that should give it away.
+#[tokio::test(start_paused = true)]
+async fn a_transfer_to_any_node_is_not_repeated_after_a_lost_reply() {
+    let (lost, later) = (AdminError::Unknown("lost".into()), AdminError::NotNow("later".into()));
+    for (to, is_repeated) in [(None, false), (Some(NodeId(2)), true)] {
+        let error = failing(&lost, &later).transfer_leader(PartitionId(0), to).await;
+        assert_eq!(error != Err(lost.clone()), is_repeated);
+    }
+}
+
+/// Symptom: `kapu node remove` said that the request had no effect, but the node was removed. Cause: the reply was
+/// lost, and the retries found no node. Or a retry was refused, and the first attempt arrived later.
+#[tokio::test(start_paused = true)]
+async fn a_change_with_a_lost_reply_stays_unknown() {
+    let kinds = [AdminError::Unknown, AdminError::Unreachable, AdminError::Refused];
+    let [lost, cut, refused] = kinds.map(|kind| kind("why".to_owned()));
+    for step in [RemovalStep::Begin, RemovalStep::Drain, RemovalStep::Cancel] {
+        assert!(matches!(error_of(step, &lost, &cut).await, AdminError::Unknown(_)));
+        assert!(matches!(error_of(step, &lost, &refused).await, AdminError::Unknown(_)));
+        assert_eq!(error_of(step, &cut, &refused).await, refused);
+    }
+    for later in [&lost, &cut] {
+        let error = error_of(RemovalStep::Watch, &lost, later).await;
+        assert!(matches!(error, AdminError::Unreachable(_)), "{error}");
+    }
+}
