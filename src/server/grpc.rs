@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Request, Response, Version};
+use tonic::Status;
 use tonic::body::Body;
-use tonic::{Status, TimeoutExpired};
 use tower::{Service, ServiceExt as _};
 
 use crate::clock::Clock;
@@ -67,8 +67,8 @@ where
     tokio::select! {
         biased;
         response = service.oneshot(request) => response,
-        // A client of tonic makes the same status at its own deadline.
-        () = clock.sleep(timeout) => Ok(Status::from_error(TimeoutExpired(()).into()).into_http()),
+        // Most clients make the same status at their own deadline, so it does not matter which timer ends first.
+        () = clock.sleep(timeout) => Ok(Status::deadline_exceeded("the deadline of the call has passed").into_http()),
     }
 }
 
@@ -79,7 +79,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_a_grpc_call_ends_at_its_timeout() {
-        for (path, version, content_type, timeout, is_cancelled) in [
+        for (path, version, content_type, timeout, is_too_late) in [
             ("/Locker/TryLock", Version::HTTP_2, "application/grpc", "999m", true),
             (
                 "/Locker/TryLock",
@@ -103,7 +103,7 @@ mod tests {
             let code = Status::from_header_map(response.headers()).map(|status| status.code());
             assert_eq!(
                 code,
-                is_cancelled.then_some(tonic::Code::Cancelled),
+                is_too_late.then_some(tonic::Code::DeadlineExceeded),
                 "{path} {content_type} {timeout}"
             );
         }
