@@ -1,4 +1,4 @@
-//! Notices that the files of a running node were deleted, moved or replaced.
+//! Notices that the files of a running node were deleted, moved or replaced, or are only in memory.
 //!
 //! The node still writes to its open files, but the next start would not find them. It does not stop, because these
 //! files may be the last copy of the locks.
@@ -44,6 +44,19 @@ pub fn watch(data_dir: &Path, warnings: Warnings) -> impl Future<Output = ()> + 
                 ),
             }
         }
+    }
+}
+
+/// Warns if the files are lost at the next start of the machine. That can be right for a test, so it is no error.
+pub fn warn_if_in_memory(data_dir: &Path) {
+    // tmpfs and ramfs, from statfs(2) of Linux.
+    const IN_MEMORY: [i128; 2] = [0x0102_1994, 0x8584_58f6];
+    if rustix::fs::statfs(data_dir).is_ok_and(|found| IN_MEMORY.contains(&found.f_type.into())) {
+        tracing::warn!(
+            "the data directory {} is in memory, so this node loses its locks when the machine restarts, and fencing tokens \
+             may then repeat. Except for tests, choose a --data-dir on a disk",
+            data_dir.display()
+        );
     }
 }
 
