@@ -131,18 +131,19 @@ class Client:
     def lock(self, name, ttl, timeout, info=None):
         """Waits in line, and returns the hold. Raises Busy, Refused, or TimeoutError if the cluster does not reply.
 
-        With timeout=None, it waits forever; with less than 0.25, not at all. Others see `info` beside the holder; by
-        default, it names the host and the process. After an error, a request without a reply may still get the lock.
+        With timeout=None, it waits forever; with timeout=0, not at all. Any other wait takes up to `timeout` or 0.25
+        seconds, whichever is longer. Others see `info` beside the holder; by default, it names the host and the
+        process. After an error, a request without a reply may still get the lock.
         The client unlocks it in the background. If the client is closed first, the lock is blocked for up to `ttl`.
         """
         # While this call waits, the node sees only a shorter lease.
         if not TTL_MIN <= ttl <= TTL_MAX:
             raise Refused(f"the ttl is {ttl} seconds; give {TTL_MIN} to {TTL_MAX}")
         timeout = math.inf if timeout is None else timeout
-        # A shorter wait could end before a healthy node has replied.
-        waits = timeout >= ATTEMPT_MIN
+        waits = timeout > 0
         method, first_ttl = ("Lock", min(ttl, WAITING_TTL_MAX)) if waits else ("TryLock", ttl)
-        deadline = now() + (timeout if waits else self._timeout)
+        # A shorter wait could end before a healthy node has replied.
+        deadline = now() + (max(timeout, ATTEMPT_MIN) if waits else self._timeout)
         acquisition = {"resource": name, "owner": self.owner, "acquisition": 1 + secrets.randbits(63)}
         info = f"{socket.gethostname()}, pid {os.getpid()}" if info is None else info
         request = lock_pb2.LockRequest(**acquisition, ttl_ms=round(first_ttl * 1000), info=info)

@@ -7,6 +7,7 @@ import re
 import resource
 import threading
 import time
+from unittest import mock
 
 import grpc
 import pytest
@@ -106,11 +107,21 @@ def test_a_waiter_has_a_short_lease_until_it_gets_the_lock(follower, client, thr
         poll(lambda: follower.holder(name)["expires_in_ms"] > WAITING_TTL_MAX * 1000)
 
 
-@pytest.mark.parametrize("timeout", [0, 0.0001])
-def test_with_little_time_a_free_lock_is_granted_and_a_held_one_is_busy(client, name, timeout):
+def test_without_a_timeout_a_free_lock_is_granted_and_a_held_one_is_busy(client, name):
     """Symptom: a free lock timed out, too, so a job never ran."""
-    with client.lock(name, LONG, timeout), pytest.raises(Busy):
-        client.lock(name, LONG, timeout)
+    with client.lock(name, LONG, timeout=0), pytest.raises(Busy):
+        client.lock(name, LONG, timeout=0)
+
+
+def test_a_very_short_wait_joins_the_line_and_gets_a_free_lock(client, name):
+    """Symptom: with a timeout of a millisecond, a healthy node could not reply in time."""
+
+    def lock():
+        with contextlib.suppress(TimeoutError):
+            return client.lock(name, LONG, timeout=0.000_001)
+
+    with mock.patch.object(client, "call", wraps=client.call) as call, poll(lock):
+        assert call.call_args_list[0].args[0] == "Lock"
 
 
 def test_a_wait_for_a_held_lock_names_the_holder(client, name):
