@@ -35,8 +35,9 @@ pub struct WorkArgs {
     /// the name of the program]
     #[arg(long, value_name = "TEXT")]
     info: Option<String>,
-    /// If the lock is lost, keep it closed for this time, or until the command has stopped if that is earlier. To
-    /// exclude that two commands overlap, also after a forced release, choose more than the sum of --ttl and --grace
+    /// If the lock is lost, keep it closed for this time, or until the command has stopped if that is earlier. Choose
+    /// more than --grace, so that two commands do not overlap after a lost lease. To cover a forced release too, choose
+    /// more than --ttl plus --grace
     #[arg(long, value_name = "TIME", default_value = "0s", hide_default_value = true, value_parser = duration::parse_or_zero, allow_hyphen_values = true)]
     pub lock_delay: Duration,
     /// The time between SIGTERM and SIGKILL if the lock is lost; half a second if `kapu` itself is killed

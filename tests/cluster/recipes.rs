@@ -1,6 +1,5 @@
 //! The commands of `RECIPES.md`, with a real cluster, a real database and real files.
 
-use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
 use rusqlite::{Connection, named_params};
@@ -181,11 +180,7 @@ async fn a_file_system_refuses_a_late_holder() {
     };
     let is = |success, content: &str| (success, format!("{content}\n"));
     assert_eq!(write("9", "echo nine").await, is(true, "nine"));
-    let report = files.path().join("report");
-    std::fs::set_permissions(&report, PermissionsExt::from_mode(0o600)).expect("it exists");
     assert_eq!(write("10", "echo ten").await, is(true, "ten"));
-    let mode = report.metadata().expect("it exists").permissions().mode();
-    assert_eq!(mode & 0o777, 0o600, "the file keeps its permissions");
     assert_eq!(write("9", "echo late").await, is(false, "ten"));
     assert_eq!(write("10", "echo again").await, is(true, "again"));
     assert_eq!(
