@@ -11,7 +11,7 @@
 //! let client = Client::from_env().await?;
 //! let lock = client.lock("nightly-report").ttl(Duration::from_secs(30)).wait(Duration::from_secs(10));
 //! match lock.with_lock(async |token| write_report(token.0).await).await {
-//!     Err(ClientError::Busy(_)) => println!("another program holds the lock"),
+//!     Err(ClientError::Busy { .. }) => println!("another program holds the lock"),
 //!     result => result?,
 //! }
 //! # Ok(())

@@ -53,7 +53,7 @@ pub async fn run(args: ElectArgs, client: &Client) -> Result<Exit, Failure> {
         let guards = tokio::select! {
             biased;
             stop = next_stop(&mut signals, has_terminal) => return Ok(withdraw(client, &names, &owner, HoldId::Any, stop).await),
-            guards = campaign.try_acquire() => guards,
+            guards = campaign.acquire_or_none() => guards,
         };
         let Some(guards) = guards? else { continue };
         note(format_args!("elected as the leader of {}", args.name));

@@ -128,8 +128,8 @@ impl From<ClientError> for Failure {
             ClientError::Unreachable { .. } | ClientError::NoLeader { .. } | ClientError::Overloaded { .. } => {
                 Exit::Unreachable
             }
-            ClientError::Busy(_)
-            | ClientError::Full(_)
+            ClientError::Busy { .. } => Exit::NotHad,
+            ClientError::Full(_)
             | ClientError::NoSession(_)
             | ClientError::Compacted
             | ClientError::PartitionsChanged => Exit::No,

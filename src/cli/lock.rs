@@ -130,7 +130,7 @@ pub async fn run(args: LockArgs, client: &Client) -> Result<Exit, Failure> {
     let guards = tokio::select! {
         biased;
         stop = signals.next() => return Ok(withdraw(client, &args.names, &owner, HoldId::Any, stop).await),
-        guards = acquire.try_acquire() => finish_unlocks(client, guards).await,
+        guards = acquire.acquire_or_none() => finish_unlocks(client, guards).await,
     };
     let failure = match guards {
         Ok(Some(guards)) => {

@@ -14,6 +14,7 @@ use std::time::Duration;
 use super::ClientError;
 use super::client::line::{Earlier, WAIT_MAX};
 use super::client::{Answer, Client};
+use super::error::none_if_busy;
 use super::guard::{Grant, HoldTime, LockGuard};
 use super::lease::Lease;
 use super::reentrant::ReentrantLock;
@@ -100,10 +101,6 @@ impl LockBuilder {
     #[must_use]
     pub fn reentrant(self) -> ReentrantLock {
         ReentrantLock::new(self)
-    }
-
-    pub(super) fn busy(&self) -> ClientError {
-        ClientError::Busy(vec![self.name.clone()])
     }
 
     pub(super) const fn client(&self) -> &Client {
@@ -233,7 +230,7 @@ impl LockBuilder {
     /// # async fn example(client: kapu::Client) -> Result<(), kapu::ClientError> {
     /// let lock = client.lock("nightly-report");
     /// match lock.with_lock(async |token| write_report(token.0).await).await {
-    ///     Err(kapu::ClientError::Busy(_)) => println!("another program holds the lock"),
+    ///     Err(kapu::ClientError::Busy { .. }) => println!("another program holds the lock"),
     ///     bytes => println!("wrote {} bytes", bytes?),
     /// }
     /// # Ok(())
@@ -263,19 +260,10 @@ impl LockBuilder {
     /// dropped, the client continues in the background.
     ///
     /// # Errors
-    /// [`ClientError::Busy`] if the lock was not free until the wait was over, or another [`ClientError`]. With
+    /// [`ClientError::Busy`] if the lock stayed busy for the whole wait, or another [`ClientError`]. With
     /// [`ClientError::Unknown`], an attempt may have taken effect; the lock is then freed in the background, or at the
     /// latest when its lease and its lock delay are over.
     pub async fn acquire(self) -> Result<LockGuard, ClientError> {
-        let busy = self.busy();
-        self.try_acquire().await?.ok_or(busy)
-    }
-
-    /// Like [`LockBuilder::acquire`], also in how long it waits. But a busy lock is `None`, so check the result.
-    ///
-    /// # Errors
-    /// As [`LockBuilder::acquire`], except for [`ClientError::Busy`].
-    pub async fn try_acquire(self) -> Result<Option<LockGuard>, ClientError> {
         let resource = Resource::new(&self.name)?;
         let ttl_ms = check_ttl(self.ttl)?;
         self.hold_time.at_least.map(check_ttl).transpose()?;
@@ -305,10 +293,17 @@ impl LockBuilder {
             earlier: Earlier::default(),
         };
         let guard = acquisition.run_to_end(self.wait).await?;
-        if let Some(guard) = &guard {
-            guard.start_hold_time(self.hold_time).await;
-        }
+        let guard = guard.ok_or(ClientError::Busy { resource: self.name })?;
+        guard.start_hold_time(self.hold_time).await;
         Ok(guard)
+    }
+
+    /// The same, but returns `None` in place of [`ClientError::Busy`]. Do not use the resource without checking that.
+    ///
+    /// # Errors
+    /// The other errors of [`LockBuilder::acquire`].
+    pub async fn acquire_or_none(self) -> Result<Option<LockGuard>, ClientError> {
+        none_if_busy(self.acquire().await)
     }
 }
 

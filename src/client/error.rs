@@ -62,9 +62,13 @@ pub enum ClientError {
     #[doc(hidden)]
     #[error("{0}")]
     NotNow(String),
-    /// Definite: the lock was not free until the wait was over. Has the names of all requested locks.
-    #[error("the lock {} is not free; wait longer, or try again later", .0.join(" or "))]
-    Busy(Vec<String>),
+    /// Definite: the lock stayed busy for the whole wait.
+    #[error("the lock {resource:?} is busy; wait longer, or try again later")]
+    #[non_exhaustive]
+    Busy {
+        /// Its name.
+        resource: String,
+    },
     /// Definite: a limit is reached: for held locks, for the waiters of a lock, or for watchers.
     #[error(transparent)]
     Full(#[from] Full),
@@ -100,6 +104,14 @@ pub enum ClientError {
     /// [`LockBuilder::with_lock`](super::LockBuilder::with_lock) returns this.
     #[error("the lock was lost before the work was complete; a part of the work may have run without it")]
     LockLost,
+}
+
+/// Turns [`ClientError::Busy`] into `None`.
+pub(super) fn none_if_busy<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    match result {
+        Err(ClientError::Busy { .. }) => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 impl ClientError {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 
+use super::error::none_if_busy;
 use super::{ClientError, LockBuilder, LockGuard};
 
 /// How long an acquisition waits at least if this program held the lock before.
@@ -43,29 +44,29 @@ impl ReentrantLock {
     /// # Errors
     /// As [`LockBuilder::acquire`].
     pub async fn acquire(&self) -> Result<ReentrantGuard, ClientError> {
-        self.try_acquire().await?.ok_or_else(|| self.lock.busy())
-    }
-
-    /// The same, but returns `None` if the lock is busy.
-    ///
-    /// # Errors
-    /// As [`LockBuilder::try_acquire`].
-    pub async fn try_acquire(&self) -> Result<Option<ReentrantGuard>, ClientError> {
         let client = self.lock.client();
         let deadline = client.now().saturating_add(self.lock.waits());
         let mut held = self.held.lock().await;
         let earlier = held.take();
         let joined = earlier.as_ref().and_then(Weak::upgrade).filter(|guard| guard.is_held());
         let guard = match joined {
-            Some(guard) => Some(guard),
+            Some(guard) => guard,
             None => {
                 // The last guard may have been dropped a moment ago, and frees the lock in the background.
                 let least = earlier.map_or(Duration::ZERO, |_| OWN_RELEASE_MAX);
                 let wait = deadline.saturating_sub(client.now()).max(least);
-                self.lock.clone().wait(wait).try_acquire().await?.map(Arc::new)
+                Arc::new(self.lock.clone().wait(wait).acquire().await?)
             }
         };
-        *held = guard.as_ref().map(Arc::downgrade);
-        Ok(guard.map(ReentrantGuard))
+        *held = Some(Arc::downgrade(&guard));
+        Ok(ReentrantGuard(guard))
+    }
+
+    /// The same, but returns `None` in place of [`ClientError::Busy`].
+    ///
+    /// # Errors
+    /// As [`LockBuilder::acquire_or_none`].
+    pub async fn acquire_or_none(&self) -> Result<Option<ReentrantGuard>, ClientError> {
+        none_if_busy(self.acquire().await)
     }
 }

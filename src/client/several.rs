@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
 
+use super::error::none_if_busy;
 use super::{ClientError, LockBuilder, LockGuard};
 
 /// Several locks to acquire, see [`Client::lock_all`](super::Client::lock_all).
@@ -43,36 +44,34 @@ impl LockAllBuilder {
     /// # Errors
     /// As [`LockBuilder::acquire`].
     pub async fn acquire(self) -> Result<LockGuards, ClientError> {
-        let busy = ClientError::Busy(self.names.clone());
-        self.try_acquire().await?.ok_or(busy)
-    }
-
-    /// The same, but returns `None` if a lock is busy.
-    ///
-    /// # Errors
-    /// As [`LockBuilder::try_acquire`].
-    pub async fn try_acquire(self) -> Result<Option<LockGuards>, ClientError> {
         let client = self.lock.client().clone();
         let deadline = client.now().saturating_add(self.lock.waits());
         let (lock, hold_time) = self.lock.split_hold_time();
         let names: BTreeSet<&String> = self.names.iter().collect();
         loop {
-            let Some(mut guards) = acquire_in_order(&lock, &names, deadline).await? else {
-                return Ok(None);
-            };
-            if guards.is_held() {
+            let mut guards = acquire_in_order(&lock, &names, deadline).await?;
+            let Some(lost) = guards.0.iter().find(|guard| !guard.is_held()) else {
                 // The times begin when the program has all locks.
                 join_all(guards.0.iter().map(|guard| guard.start_hold_time(hold_time))).await;
                 let place = |guard: &LockGuard| self.names.iter().position(|name| name == guard.resource().as_str());
                 guards.0.sort_by_key(place);
-                return Ok(Some(guards));
-            }
-            // One was lost while this waited for another.
+                return Ok(guards);
+            };
+            // It was lost while this waited for another.
+            let resource = lost.resource().as_str().to_owned();
             guards.give_up().await;
             if client.now() >= deadline {
-                return Ok(None);
+                return Err(ClientError::Busy { resource });
             }
         }
+    }
+
+    /// The same, but returns `None` in place of [`ClientError::Busy`].
+    ///
+    /// # Errors
+    /// As [`LockBuilder::acquire_or_none`].
+    pub async fn acquire_or_none(self) -> Result<Option<LockGuards>, ClientError> {
+        none_if_busy(self.acquire().await)
     }
 }
 
@@ -80,19 +79,19 @@ async fn acquire_in_order(
     lock: &LockBuilder,
     names: &BTreeSet<&String>,
     deadline: Duration,
-) -> Result<Option<LockGuards>, ClientError> {
+) -> Result<LockGuards, ClientError> {
     let mut guards = LockGuards(Vec::with_capacity(names.len()));
     for name in names {
         let left = deadline.saturating_sub(lock.client().now());
-        match lock.named(name).wait(left).try_acquire().await {
-            Ok(Some(guard)) => guards.0.push(guard),
-            refused => {
+        match lock.named(name).wait(left).acquire().await {
+            Ok(guard) => guards.0.push(guard),
+            Err(error) => {
                 guards.give_up().await;
-                return refused.map(|_| None);
+                return Err(error);
             }
         }
     }
-    Ok(Some(guards))
+    Ok(guards)
 }
 
 impl LockGuards {

@@ -13,7 +13,7 @@ use super::*;
 type Acquired = Result<Option<LockGuard>, ClientError>;
 
 fn acquire(executor: &mut Executor, lock: kapu::client::LockBuilder) -> Acquired {
-    executor.block_on(lock.try_acquire())
+    executor.block_on(lock.acquire_or_none())
 }
 
 fn owners(cluster: &Cluster) -> BTreeSet<Owner> {
@@ -213,7 +213,7 @@ fn the_error_after_a_wait_names_the_time_since_the_last_reply() {
                 world.sleep(ms(15_000)).await;
             }
         };
-        tokio::join!(lock.try_acquire(), faults).0.map(|_| ()).unwrap_err()
+        tokio::join!(lock.acquire_or_none(), faults).0.map(|_| ()).unwrap_err()
     });
     // The second outage begins after 30 s. The request that fails first may have waited in line for some seconds.
     let names = |seconds| error.to_string().contains(&format!("within {seconds}"));
@@ -227,7 +227,7 @@ fn a_dropped_acquisition_leaves_no_holder_wherever_it_stood() {
         cluster.lock().leaders = vec![Some(1)];
         let world = executor.world.clone();
         executor.block_on(async move {
-            let acquisition = client.lock("a").ttl(ms(3_600_000)).try_acquire();
+            let acquisition = client.lock("a").ttl(ms(3_600_000)).acquire_or_none();
             tokio::select! {
                 biased;
                 () = world.sleep(ms(after_ms)) => {}

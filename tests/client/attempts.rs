@@ -263,7 +263,7 @@ fn an_unlock_is_a_success_if_a_retry_finds_the_lock_gone() {
 fn a_bad_name_ttl_or_endpoint_is_refused_before_anything_is_sent() {
     let (mut executor, cluster, client) = setup();
     let refused = |executor: &mut Executor, lock: kapu::client::LockBuilder| {
-        executor.block_on(async move { lock.try_acquire().await.map(|guard| guard.is_some()) })
+        executor.block_on(async move { lock.acquire_or_none().await.map(|guard| guard.is_some()) })
     };
     let error = refused(&mut executor, client.lock(""));
     assert_eq!(error, Err(ClientError::InvalidInput(InvalidInput::EmptyResource)));

@@ -14,10 +14,7 @@ use super::*;
 /// A guard of "a" with a lease of 3 s.
 fn held() -> (Executor, Cluster, LockGuard) {
     let (mut executor, cluster, client) = setup();
-    let guard = executor
-        .block_on(client.lock("a").ttl(ms(3000)).try_acquire())
-        .unwrap()
-        .unwrap();
+    let guard = executor.block_on(client.lock("a").ttl(ms(3000)).acquire()).unwrap();
     (executor, cluster, guard)
 }
 
@@ -194,7 +191,7 @@ fn a_release_of_a_guard_that_is_known_to_be_lost_returns_at_once() {
 fn a_guard_without_renewal_is_held_as_long_as_it_is_extended() {
     let (mut executor, cluster, client) = setup();
     let lock = client.lock("a").ttl(ms(3000)).without_renewal();
-    let guard = Arc::new(executor.block_on(lock.try_acquire()).unwrap().unwrap());
+    let guard = Arc::new(executor.block_on(lock.acquire()).unwrap());
     for _ in 0..5 {
         executor.run_for(ms(2900));
         let held = Arc::clone(&guard);
@@ -222,7 +219,7 @@ fn an_extend_finds_out_that_the_lock_is_gone() {
 fn an_extend_that_fails_leaves_the_lock_until_its_lease_ends() {
     let (mut executor, cluster, client) = setup();
     let lock = client.with_timeout(ms(500)).lock("a").ttl(ms(3000)).without_renewal();
-    let guard = executor.block_on(lock.try_acquire()).unwrap().unwrap();
+    let guard = executor.block_on(lock.acquire()).unwrap();
     cluster.lock().health = vec![Health::Down; 3];
     let (extended, guard) = executor.block_on(async move { (guard.extend().await, guard) });
     assert!(extended.is_err());
@@ -239,7 +236,7 @@ fn debug_output_names_what_a_person_looks_for() {
     assert!(format!("{client:?}").contains("node-0:2070"), "{client:?}");
     let lock = client.lock("orders/42").owner(owner("billing"));
     assert!(format!("{lock:?}").contains("orders/42"), "{lock:?}");
-    let guard = executor.block_on(lock.try_acquire()).unwrap().unwrap();
+    let guard = executor.block_on(lock.acquire()).unwrap();
     let text = format!("{guard:?}");
     for part in ["orders/42", "billing", "fencing_token", "expires_in"] {
         assert!(text.contains(part), "{text}");
@@ -264,8 +261,7 @@ fn a_release_that_fails_goes_on_in_the_background() {
     let (mut executor, cluster, client) = setup();
     let client = client.with_timeout(ms(1000));
     let guard = executor
-        .block_on(client.lock("a").ttl(ms(3_600_000)).try_acquire())
-        .unwrap()
+        .block_on(client.lock("a").ttl(ms(3_600_000)).acquire())
         .unwrap();
     cluster.lock().health = vec![Health::Down; 3];
     assert!(executor.block_on(guard.release()).is_err());
@@ -291,8 +287,8 @@ fn a_flush_waits_for_dropped_guards_and_cancelled_acquisitions() {
     let (mut executor, cluster, client) = setup();
     let world = executor.world.clone();
     executor.block_on(async move {
-        let kept = client.lock("kept").try_acquire().await.unwrap().unwrap();
-        drop(client.lock("dropped").try_acquire().await.unwrap());
+        let kept = client.lock("kept").acquire().await.unwrap();
+        drop(client.lock("dropped").acquire_or_none().await.unwrap());
         assert_eq!(cluster.held(), 2);
         client.flush().await.unwrap();
         assert_eq!(cluster.held(), 1);
@@ -300,7 +296,7 @@ fn a_flush_waits_for_dropped_guards_and_cancelled_acquisitions() {
         let before_reply = cluster.lock().latency * 3 / 2;
         tokio::select! {
             biased;
-            guard = client.lock("cancelled").try_acquire() => panic!("{guard:?}"),
+            guard = client.lock("cancelled").acquire_or_none() => panic!("{guard:?}"),
             () = world.sleep(before_reply) => assert_eq!(cluster.held(), 2),
         }
         client.flush().await.unwrap();
@@ -314,7 +310,7 @@ fn a_flush_fails_after_the_timeout_and_the_unlock_continues() {
     let (mut executor, cluster, client) = setup();
     let world = executor.world.clone();
     executor.block_on(async move {
-        let guard = client.lock("a").try_acquire().await.unwrap();
+        let guard = client.lock("a").acquire_or_none().await.unwrap();
         cluster.lock().faults.request_lost = 100;
         drop(guard);
         let began = world.now();
@@ -338,7 +334,7 @@ fn flush_after_long_outage(outage_left: Duration, lease_left: Duration, timeout:
         let (mut executor, cluster, client) = setup();
         let world = executor.world.clone();
         executor.block_on(async move {
-            let guard = client.lock("a").ttl(wait + lease_left).try_acquire().await.unwrap();
+            let guard = client.lock("a").ttl(wait + lease_left).acquire_or_none().await.unwrap();
             cluster.lock().faults.request_lost = 100;
             drop(guard);
             world.sleep(wait).await;
@@ -392,9 +388,9 @@ fn an_owner_that_locks_again_keeps_its_second_hold_when_the_first_unlock_comes_l
     let mut again = 0;
     for _ in 0..200 {
         let lock = || client.lock("a").owner(owner("billing")).ttl(ms(3000)).wait(ms(5000));
-        let first = executor.block_on(lock().try_acquire()).ok().flatten();
+        let first = executor.block_on(lock().acquire_or_none()).ok().flatten();
         drop(first);
-        let Ok(Some(second)) = executor.block_on(lock().try_acquire()) else {
+        let Ok(Some(second)) = executor.block_on(lock().acquire_or_none()) else {
             continue;
         };
         again += 1;
@@ -415,17 +411,17 @@ fn an_owner_that_locks_again_keeps_its_second_hold_when_the_first_unlock_comes_l
 fn two_guards_of_one_owner_exclude_each_other() {
     let (mut executor, _, client) = setup();
     let lock = || client.lock("a").owner(owner("billing"));
-    let first = executor.block_on(lock().try_acquire()).unwrap().unwrap();
-    assert!(executor.block_on(lock().try_acquire()).unwrap().is_none());
+    let first = executor.block_on(lock().acquire()).unwrap();
+    assert!(executor.block_on(lock().acquire_or_none()).unwrap().is_none());
     assert_eq!(executor.block_on(first.release()), Ok(true));
-    assert!(executor.block_on(lock().try_acquire()).unwrap().is_some());
+    assert!(executor.block_on(lock().acquire_or_none()).unwrap().is_some());
 }
 
 /// Timers stop while a machine is suspended, but leases do not.
 #[test]
 fn a_machine_that_wakes_up_renews_its_leases_at_once() {
     let (mut executor, _, client) = setup();
-    let guard = executor.block_on(client.lock("a").ttl(ms(30_000)).try_acquire());
+    let guard = executor.block_on(client.lock("a").ttl(ms(30_000)).acquire_or_none());
     let guard = guard.unwrap().unwrap();
     executor.run_for(ms(1000));
     executor.world.suspend(ms(25_000));
@@ -441,7 +437,7 @@ fn a_late_reply_renews_a_lease() {
         let (mut executor, cluster, client) = setup();
         let lock = |number| client.lock(&format!("lock-{number}")).ttl(ms(10_000));
         let guards: Vec<_> = (0..locks)
-            .map(|number| executor.block_on(lock(number).try_acquire()).unwrap().unwrap())
+            .map(|number| executor.block_on(lock(number).acquire()).unwrap())
             .collect();
         cluster.lock().latency = ms(latency);
         executor.run_for(ms(60_000));
@@ -458,7 +454,7 @@ fn a_forced_release_ends_the_guard_of_its_hold_and_no_other() {
     let cluster_id = executor.block_on(async move { same.cluster().await });
     let cluster_id = cluster_id.unwrap().unwrap();
     for lock in [client.lock("a"), client.lock("b").without_renewal()] {
-        let guard = executor.block_on(lock.ttl(ms(60_000)).try_acquire()).unwrap().unwrap();
+        let guard = executor.block_on(lock.ttl(ms(60_000)).acquire()).unwrap();
         let tell = |cluster_id: ClusterId, fencing_token: FencingToken| {
             let listener = cluster.lock().listener.as_ref().unwrap().upgrade().unwrap();
             listener.forced(&ForcedRelease {

@@ -67,8 +67,7 @@ fn a_client_that_only_renews_its_locks_learns_new_members() {
         let guards: Vec<_> = (0..locks)
             .map(|number| {
                 executor
-                    .block_on(client.lock(&format!("lock-{number}")).try_acquire())
-                    .unwrap()
+                    .block_on(client.lock(&format!("lock-{number}")).acquire())
                     .unwrap()
             })
             .collect();
@@ -91,8 +90,8 @@ fn a_lock_is_not_taken_from_another_cluster_at_a_stale_address() {
     cluster.lock().leaders = vec![Some(1)];
     cluster.lock().foreign_node = Some(0);
     cluster.apply(&try_lock("a", "other", 60_000));
-    assert!(executor.block_on(client.lock("a").try_acquire()).unwrap().is_none());
-    let guard = executor.block_on(client.lock("b").try_acquire()).unwrap().unwrap();
+    assert!(executor.block_on(client.lock("a").acquire_or_none()).unwrap().is_none());
+    let guard = executor.block_on(client.lock("b").acquire()).unwrap();
     assert_eq!(cluster.holder("b").unwrap().1, guard.fencing_token());
 }
 
@@ -116,7 +115,7 @@ fn a_lock_is_not_taken_from_another_cluster_while_the_own_one_is_down() {
 
     cluster.lock().health = vec![Health::Up; 3];
     cluster.lock().leaders = vec![Some(1)];
-    assert!(executor.block_on(client.lock("a").try_acquire()).unwrap().is_some());
+    assert!(executor.block_on(client.lock("a").acquire_or_none()).unwrap().is_some());
     assert!(cluster.holder("a").is_some());
 }
 
@@ -128,7 +127,7 @@ fn a_client_whose_endpoints_disagree_asks_for_nothing() {
     cluster.lock().foreign_node = Some(0);
     let client = client_of(&executor.world, &cluster, 1, &["node-0:2070", "node-1:2070"]);
     let error = executor
-        .block_on(client.lock("a").try_acquire())
+        .block_on(client.lock("a").acquire_or_none())
         .map(|_| ())
         .unwrap_err();
     assert!(
@@ -138,5 +137,5 @@ fn a_client_whose_endpoints_disagree_asks_for_nothing() {
     assert!(cluster.lock().attempts.is_empty());
     let named = client.of_cluster("0000000000000005");
     cluster.lock().leaders = vec![Some(1)];
-    assert!(executor.block_on(named.lock("a").try_acquire()).unwrap().is_some());
+    assert!(executor.block_on(named.lock("a").acquire_or_none()).unwrap().is_some());
 }

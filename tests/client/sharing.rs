@@ -14,7 +14,7 @@ use super::cluster::Health;
 use super::*;
 
 fn acquire(executor: &mut Executor, lock: kapu::client::LockBuilder) -> Option<LockGuard> {
-    executor.block_on(lock.try_acquire()).unwrap()
+    executor.block_on(lock.acquire_or_none()).unwrap()
 }
 
 /// Symptom: `let _guard = lock.acquire().await?;` continued without the lock, because a busy lock was `Ok(None)`.
@@ -23,15 +23,14 @@ fn a_busy_lock_is_an_error_of_each_kind_of_acquire() {
     let (mut executor, cluster, client) = setup();
     let _held = executor.block_on(client.lock("b").acquire()).unwrap();
     let (reentrant, several) = (client.lock("b").reentrant(), client.lock_all(["a", "b"]));
-    let busy = ClientError::Busy(vec!["b".to_owned()]);
-    assert_eq!(executor.block_on(client.lock("b").acquire()).unwrap_err(), busy);
-    assert_eq!(
+    for error in [
+        executor.block_on(client.lock("b").acquire()).unwrap_err(),
         executor.block_on(async move { reentrant.acquire().await }).unwrap_err(),
-        busy
-    );
-    let error = executor.block_on(several.acquire()).unwrap_err();
-    assert!(error.is_definite() && !error.is_retryable());
-    assert!(error.to_string().starts_with("the lock a or b is not free"), "{error}");
+        executor.block_on(several.acquire()).unwrap_err(),
+    ] {
+        assert!(error.is_definite() && !error.is_retryable());
+        assert!(matches!(error, ClientError::Busy { resource, .. } if resource == "b"));
+    }
     assert_eq!(cluster.holder("a"), None);
 }
 
@@ -65,7 +64,7 @@ fn a_semaphore_has_as_many_holders_as_permits() {
     drop(second);
     // Symptom: a program computed a limit of zero, and one worker ran all the same.
     for permits in [0, 5000] {
-        let refused = executor.block_on(client.lock("workers").permits(permits).try_acquire());
+        let refused = executor.block_on(client.lock("workers").permits(permits).acquire_or_none());
         assert!(matches!(refused, Err(ClientError::InvalidInput(_))), "{refused:?}");
     }
 }
@@ -75,10 +74,10 @@ fn several_locks_are_taken_all_or_none() {
     let (mut executor, cluster, client) = setup();
     cluster.apply(&try_lock("b", "other", 5000));
     let both = || client.lock_all(["b", "a", "b"]);
-    assert!(executor.block_on(both().try_acquire()).unwrap().is_none());
+    assert!(executor.block_on(both().acquire_or_none()).unwrap().is_none());
     assert_eq!(cluster.holder("a"), None, "it is released again");
     let waits = both().each(|lock| lock.wait(ms(20_000)));
-    let guards = executor.block_on(waits.try_acquire()).unwrap().unwrap();
+    let guards = executor.block_on(waits.acquire()).unwrap();
     let names: Vec<_> = guards.guards().iter().map(|guard| guard.resource().as_str()).collect();
     assert_eq!(names, ["b", "a"]);
     assert!(guards.is_held());
@@ -99,7 +98,7 @@ fn programs_that_name_the_same_locks_in_another_order_do_not_block_each_other() 
         let work = async move {
             for _ in 0..5 {
                 let locks = client.lock_all(names).each(|lock| lock.wait(ms(60_000)));
-                let guards = locks.try_acquire().await.unwrap().unwrap();
+                let guards = locks.acquire().await.unwrap();
                 world.sleep(ms(10)).await;
                 guards.release().await.unwrap();
                 done.send(()).unwrap();
@@ -147,15 +146,9 @@ fn one_program_may_take_a_reentrant_lock_again() {
     let (mut executor, cluster, client) = setup();
     let lock = client.lock("a").reentrant();
     let again = lock.clone();
-    let first = executor
-        .block_on(async move { lock.try_acquire().await })
-        .unwrap()
-        .unwrap();
+    let first = executor.block_on(async move { lock.acquire().await }).unwrap();
     let inner = again.clone();
-    let second = executor
-        .block_on(async move { inner.try_acquire().await })
-        .unwrap()
-        .unwrap();
+    let second = executor.block_on(async move { inner.acquire().await }).unwrap();
     assert_eq!(first.fencing_token(), second.fencing_token());
     drop(first);
     executor.run_for(ms(100));
@@ -165,8 +158,8 @@ fn one_program_may_take_a_reentrant_lock_again() {
     assert_eq!(cluster.holder("a"), None);
     // Symptom: right after its release, the program was told that another one has the lock.
     let third = executor.block_on(async move {
-        drop(again.try_acquire().await.unwrap());
-        again.try_acquire().await.unwrap()
+        drop(again.acquire_or_none().await.unwrap());
+        again.acquire_or_none().await.unwrap()
     });
     assert!(third.is_some_and(|guard| guard.is_held()));
 }
@@ -177,7 +170,7 @@ fn the_tasks_of_a_reentrant_lock_wait_at_the_same_time() {
     let (mut executor, cluster, client) = setup();
     cluster.apply(&try_lock("a", "other", 60_000));
     let lock = client.lock("a").wait(ms(1000)).reentrant();
-    let all = async move { futures_util::future::join_all((0..5).map(|_| lock.try_acquire())).await };
+    let all = async move { futures_util::future::join_all((0..5).map(|_| lock.acquire_or_none())).await };
     assert!(executor.block_on(all).iter().all(|result| matches!(result, Ok(None))));
     assert!(executor.world.now() < ms(1200), "{:?}", executor.world.now());
 }
@@ -189,7 +182,7 @@ fn a_holder_learns_who_waits_and_that_renewals_fail() {
     let waits = client.lock("a").wait(ms(60_000));
     executor
         .world
-        .spawn("waiter", Box::pin(async move { drop(waits.try_acquire().await) }));
+        .spawn("waiter", Box::pin(async move { drop(waits.acquire_or_none().await) }));
     executor.run_for(ms(3100));
     assert_eq!((guard.waiters(), guard.is_late()), (1, false));
     cluster.lock().health = vec![Health::Down; 3];
@@ -335,11 +328,11 @@ fn the_least_and_the_most_time_begin_when_all_locks_are_held() {
             .lock_all(["a", "b"])
             .each(|lock| lock.ttl(ms(3000)).at_least(ms(60_000)).at_most(ms(2000)))
     };
-    assert!(executor.block_on(both().try_acquire()).unwrap().is_none());
+    assert!(executor.block_on(both().acquire_or_none()).unwrap().is_none());
     executor.run_for(ms(100));
     assert_eq!(cluster.holder("a"), None);
     let waits = both().each(|lock| lock.wait(ms(20_000)));
-    let guards = executor.block_on(waits.try_acquire()).unwrap().unwrap();
+    let guards = executor.block_on(waits.acquire()).unwrap();
     assert!(guards.is_held() && guards.expires_in() > ms(1900));
 }
 

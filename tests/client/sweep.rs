@@ -79,7 +79,7 @@ impl Run {
             count(&self.done.acquisitions);
             tokio::select! {
                 biased;
-                result = lock.try_acquire() => match result {
+                result = lock.acquire_or_none() => match result {
                     Ok(Some(guard)) => self.hold(guard, &mut rng).await,
                     Ok(None) => count(&self.done.busy),
                     Err(_) => count(&self.done.failures),

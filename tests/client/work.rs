@@ -56,7 +56,7 @@ fn nothing_runs_without_the_lock() {
     cluster.apply(&try_lock("a", "other", 60_000));
     let work = async |_| panic!("another owner holds the lock");
     let result = executor.block_on(lock(&client).with_lock::<()>(work));
-    assert_eq!(result, Err(ClientError::Busy(vec!["a".to_owned()])));
+    assert!(matches!(result, Err(ClientError::Busy { .. })), "{result:?}");
 }
 
 #[test]

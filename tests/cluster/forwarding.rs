@@ -63,14 +63,7 @@ async fn clients_of_one_node_use_all_partitions_while_others_fail() {
     })
     .await;
     for name in ["a", "b", "c", "d"] {
-        let guard = client
-            .lock(name)
-            .ttl(HELD)
-            .without_renewal()
-            .try_acquire()
-            .await
-            .unwrap()
-            .unwrap();
+        let guard = client.lock(name).ttl(HELD).without_renewal().acquire().await.unwrap();
         cluster
             .client()
             .await

@@ -59,7 +59,7 @@ async fn nodes_work_although_their_logs_cannot_be_written() {
     cluster.ready().await;
     cluster.kill(NodeId(1));
     until("the other nodes grant locks", async || {
-        let lock = client.lock("b").try_acquire().await;
+        let lock = client.lock("b").acquire_or_none().await;
         lock.ok().flatten()
     })
     .await;

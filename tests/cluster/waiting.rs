@@ -25,7 +25,7 @@ type Served = Arc<Mutex<Vec<(u64, FencingToken)>>>;
 async fn waiters_keep_their_order_when_leaders_are_killed() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
-    let first = client.lock(LOCK).try_acquire().await.unwrap().unwrap();
+    let first = client.lock(LOCK).acquire().await.unwrap();
     let (served, mut waiters) = (Served::default(), JoinSet::new());
     let (tell, mut told) = mpsc::unbounded_channel();
     for _ in 0..WAITERS {
@@ -60,11 +60,7 @@ async fn wait(client: Client, tell: mpsc::UnboundedSender<()>, served: Served) {
             tell.send(()).expect("the test runs");
         }
     });
-    let guard = lock
-        .try_acquire()
-        .await
-        .expect("the cluster answers")
-        .expect("each waiter is served");
+    let guard = lock.acquire().await.expect("each waiter is served");
     let place = place.lock().expect("no panic").expect("it waited");
     served.lock().expect("no panic").push((place, guard.fencing_token()));
     SystemClock.sleep(HOLD).await;

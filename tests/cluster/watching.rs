@@ -26,7 +26,7 @@ async fn a_watch_misses_nothing_when_leaders_are_killed() {
         for round in 0..ROUNDS {
             for name in ["jobs/1", "other"] {
                 let lock = worker.lock(name).wait(Duration::from_secs(60));
-                let guard = lock.try_acquire().await.unwrap().expect("nobody else wants it");
+                let guard = lock.acquire().await.expect("nobody else wants it");
                 guard.release().await.unwrap();
             }
             SystemClock.sleep(Duration::from_millis(round % 3)).await;
@@ -70,7 +70,7 @@ async fn an_observer_learns_each_new_leader() {
     assert_eq!(observer.next().await.unwrap(), None);
     for owner in ["first", "second"] {
         let candidate = client.lock("scheduler").info(owner);
-        let guard = candidate.try_acquire().await.unwrap().expect("the election is open");
+        let guard = candidate.acquire().await.expect("the election is open");
         let leader = observer.next().await.unwrap().expect("there is a leader");
         assert_eq!(leader.info.as_str(), owner);
         guard.release().await.unwrap();

@@ -62,10 +62,10 @@ async fn share(actor: &mut Actor, name: &str) {
         // Leaves the line, or has the lock already.
         true => tokio::select! {
             biased;
-            acquired = lock.try_acquire() => acquired,
+            acquired = lock.acquire_or_none() => acquired,
             () = actor.pass(half_way) => return actor.note("shares_cancelled"),
         },
-        false => lock.try_acquire().await,
+        false => lock.acquire_or_none().await,
     };
     if let Ok(Some(guard)) = acquired {
         actor.note("shares");
@@ -139,7 +139,7 @@ async fn force(actor: &mut Actor, name: &str) {
 async fn lose(actor: &mut Actor, name: &str) {
     let ttl = Duration::from_millis(actor.mix.ttl_ms.0);
     let lock = options(actor, actor.client.lock(name)).ttl(ttl).without_renewal();
-    let Ok(Some(guard)) = lock.try_acquire().await else {
+    let Ok(Some(guard)) = lock.acquire_or_none().await else {
         return;
     };
     // Only a lock that was extended stays closed.
@@ -208,7 +208,7 @@ async fn collect(actor: &mut Actor) {
         let name = format!("{PREFIX}{}", NAMES + number);
         let lock = actor.client.lock(&name).ttl(ttl).lock_delay(lock_delay(actor)).shared();
         let lock = if actor.sometimes(30) { lock.permits(1) } else { lock };
-        if let Ok(Some(guard)) = lock.try_acquire().await {
+        if let Ok(Some(guard)) = lock.acquire_or_none().await {
             guards.push(guard);
         }
     }
@@ -256,7 +256,7 @@ async fn take_all(actor: &mut Actor) {
     let names = (0..NAMES).rev().map(|name| format!("{PREFIX}{name}"));
     let locks = actor.client.lock_all(names);
     let locks = locks.each(|lock| options(actor, lock));
-    if let Ok(Some(guards)) = locks.try_acquire().await {
+    if let Ok(Some(guards)) = locks.acquire_or_none().await {
         actor.note("locked_together");
         keep(actor).await;
         // An error means that the locks end with their leases.

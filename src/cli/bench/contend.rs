@@ -89,7 +89,7 @@ impl Shared {
         while !self.phase.is_stopped() {
             let start = SystemClock.now();
             let lock_builder = self.client.lock(resource.as_str()).ttl(self.ttl).wait(WAIT);
-            let result = lock_builder.without_renewal().try_acquire().await;
+            let result = lock_builder.without_renewal().acquire_or_none().await;
             let granted = SystemClock.now();
             let released = self.released_us[lock].load(Relaxed);
             let result = match result {

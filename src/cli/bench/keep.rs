@@ -43,7 +43,7 @@ pub(super) async fn run(
             tasks.spawn(async move {
                 let mut guards = Vec::with_capacity(own.len());
                 for resource in own {
-                    guards.push(client.lock(resource.as_str()).ttl(ttl).try_acquire().await);
+                    guards.push(client.lock(resource.as_str()).ttl(ttl).acquire_or_none().await);
                 }
                 guards
             });

@@ -263,7 +263,7 @@ async fn a_busy_lock_after_a_lost_attempt_has_a_warning() {
         assert_eq!(warning_about_lost_attempt(&client, &wanted().owner).is_some(), is_lost);
 
         let (_, client) = scripted_with_errors(script);
-        assert!(client.lock("a").try_acquire().await.unwrap().is_none());
+        assert!(client.lock("a").acquire_or_none().await.unwrap().is_none());
         assert_eq!(warning_about_lost_attempt(&client, &wanted().owner).is_some(), is_lost);
     }
 }
@@ -289,7 +289,7 @@ async fn an_unlock_after_a_busy_lock_may_take_the_whole_timeout() {
     script.extend(vec![Err(RequestError::Expired); 40]);
     script.push(Ok(Outcome::InvalidOwner));
     let (_, client) = scripted_with_errors(script);
-    let acquired = client.lock("a").try_acquire().await;
+    let acquired = client.lock("a").acquire_or_none().await;
     assert!(finish_unlocks(&client, acquired).await.unwrap().is_none());
 }
 
@@ -303,7 +303,7 @@ async fn an_acquisition_that_cannot_give_back_its_first_lock_is_unknown() {
         let locks = client.lock_all(["a", "b"]);
         let acquired = locks
             .each(|lock| lock.ttl(Duration::from_millis(TTL_MS)))
-            .try_acquire()
+            .acquire_or_none()
             .await;
         let acquired = finish_unlocks(&client, acquired).await;
         assert_eq!(acquired.is_err_and(|error| !error.is_definite()), is_unknown);

@@ -28,7 +28,7 @@ pub async fn acquire(actor: &mut Actor, name: &str, ttl_ms: u64, wait_ms: u64) -
         actor.note("least_times");
         lock = lock.at_least(actor.draw_ms(0..=(2 * ttl_ms).min(KEEP_MS_MAX)));
     }
-    let acquired = lock.try_acquire().await;
+    let acquired = lock.acquire_or_none().await;
     note_acquired(actor, &acquired);
     acquired.ok().flatten()
 }

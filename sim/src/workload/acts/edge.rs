@@ -160,7 +160,7 @@ pub async fn relock(actor: &mut Actor, name: &str) {
         let ttl_ms = actor.mix.ttl(&mut actor.rng);
         let wait = actor.draw_ms(0..=WAIT_MS_MAX);
         let lock = actor.client.lock(name).ttl(Duration::from_millis(ttl_ms)).wait(wait);
-        let acquired = lock.owner(owner.clone()).try_acquire().await;
+        let acquired = lock.owner(owner.clone()).acquire_or_none().await;
         correct::note_acquired(actor, &acquired);
         if let Ok(Some(guard)) = acquired {
             actor.write(&guard).await;

@@ -69,7 +69,7 @@ pub async fn pause_acquire(actor: &mut Actor, name: &str) {
     let wait = actor.draw_ms(0..=WAIT_MS_MAX);
     let (before, still) = (actor.draw_ms(0..=HALF_WAY_MS_MAX), actor.draw_ms(0..=STALL_MS_MAX));
     let lock = actor.client.lock(name).ttl(Duration::from_millis(ttl_ms)).wait(wait);
-    let mut acquire = Box::pin(lock.try_acquire());
+    let mut acquire = Box::pin(lock.acquire_or_none());
     let acquired = tokio::select! {
         biased;
         acquired = &mut acquire => acquired,
@@ -132,7 +132,7 @@ pub async fn cancel(actor: &mut Actor, name: &str) {
     let lock = actor.client.lock(name).ttl(Duration::from_millis(ttl_ms));
     let acquired = tokio::select! {
         biased;
-        acquired = lock.try_acquire() => acquired,
+        acquired = lock.acquire_or_none() => acquired,
         () = actor.pass(half_way) => return actor.note("cancels"),
     };
     note_acquired(actor, &acquired);
@@ -150,7 +150,7 @@ pub async fn crash(actor: &mut Actor, name: &str) -> After {
     // The process is killed before the acquisition is dropped, because a crashed process does not undo anything.
     let acquired = tokio::select! {
         biased;
-        acquired = lock.try_acquire() => acquired,
+        acquired = lock.acquire_or_none() => acquired,
         () = async {
             actor.pass(half_way).await;
             actor.gate.kill();
