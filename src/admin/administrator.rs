@@ -282,10 +282,12 @@ impl Administrator {
                     AdminError::NotNow("it was started and is not complete yet".to_owned())
                 }
                 Err(AdminError::Unknown(reason)) if !request.is_change() => {
-                    // If the attempt had only the rest of the time, its node may be healthy.
+                    // With less than half of the usual timeout, a healthy node can be too slow. Keep the earlier error.
                     let was_short = timeout < self.timeout.min(ADMIN_TIMEOUT_MAX) / 2;
-                    let failed = || AdminError::Unreachable(format!("the request to {endpoint} failed: {reason}"));
-                    last_error.filter(|_| was_short).unwrap_or_else(failed)
+                    match last_error {
+                        Some(earlier) if was_short => earlier,
+                        _ => AdminError::Unreachable(format!("the request to {endpoint} failed: {reason}")),
+                    }
                 }
                 Err(AdminError::Unreachable(reason)) if is_hinted => AdminError::Unreachable(format!(
                     "the leader does not answer at its client address {endpoint}: {reason}. If the address is wrong, stop that node, and repeat the \

@@ -302,8 +302,7 @@ pub fn lacks_memory(view: &ClusterView, node: NodeId) -> Option<String> {
     })
 }
 
-/// The memory for one replica of each partition. The leader of a partition may have just died; then its largest replica
-/// counts.
+/// The state of all partitions, in bytes. Uses the size at the leader, or the largest replica if there is no leader.
 fn state_bytes(view: &ClusterView) -> u64 {
     let mut by_partition = BTreeMap::new();
     for (_, replica) in view.replicas() {

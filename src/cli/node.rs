@@ -121,6 +121,7 @@ pub async fn run_node(
     output: Output,
 ) -> Result<Exit, Failure> {
     let (client, view) = see(client, timeout).await?;
+    let report = |node, outcome| output.print(&NodeChange { node, outcome });
     match command {
         NodeCommand::List => {
             let view = view.ask_through_others(&client).await;
@@ -132,17 +133,11 @@ pub async fn run_node(
         }
         NodeCommand::Remove { id } => {
             remove(&client, NodeId(id), &view, timeout).await?;
-            output.print(&NodeChange {
-                node: id,
-                result: "removed",
-            })?;
+            report(id, "removed")?;
         }
         NodeCommand::Drain { id } => {
             drain(&client, NodeId(id), &view, timeout).await?;
-            output.print(&NodeChange {
-                node: id,
-                result: "drained",
-            })?;
+            report(id, "drained")?;
         }
         NodeCommand::Keep { id } => {
             client.administrator().keep_node(NodeId(id)).await?;
@@ -151,10 +146,7 @@ pub async fn run_node(
                 Some(info) if info.is_draining => format!("node {id} gets replicas again"),
                 _ => format!("node {id} is not being removed or drained"),
             });
-            output.print(&NodeChange {
-                node: id,
-                result: "kept",
-            })?;
+            report(id, "kept")?;
         }
     }
     Ok(Exit::Yes)
@@ -235,7 +227,7 @@ impl From<AdminError> for Failure {
 #[derive(Debug, Serialize)]
 struct NodeChange {
     node: u64,
-    result: &'static str,
+    outcome: &'static str,
 }
 
 impl Report for NodeChange {

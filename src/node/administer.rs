@@ -125,7 +125,7 @@ impl NodeHandle {
         } else if map.nodes.contains_key(&node) {
             Err(AdminError::Refused(format!("the removal of node {node} was cancelled")))
         } else if map.has_forgotten(node) && !self.0.roster.was_removed(node) {
-            // The node is still a learner of the system partition. Its peers refuse it only after that.
+            // The system partition still has the node as a learner. Peers accept it until it is removed there too.
             Ok(AdminReply::Begun)
         } else {
             Ok(AdminReply::Done)

@@ -67,7 +67,7 @@ where
     tokio::select! {
         biased;
         response = service.oneshot(request) => response,
-        // Most clients make the same status at their own deadline, so it does not matter which timer ends first.
+        // Most clients also report this status if their own timer ends first.
         () = clock.sleep(timeout) => Ok(Status::deadline_exceeded("the deadline of the call has passed").into_http()),
     }
 }

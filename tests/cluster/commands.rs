@@ -36,7 +36,7 @@ async fn a_lock_is_taken_prolonged_seen_and_freed_with_the_promised_answers() {
 
     let (code, busy) = json(&cluster, &["try-lock", "a", "--owner", "another owner"]).await;
     assert_eq!(
-        (code, &busy["outcome"], &busy["holder"]),
+        (code, &busy["outcome"], &busy["holder_owner"]),
         (Some(1), &"busy".into(), &me.into())
     );
     let (code, again) = json(&cluster, &["try-lock", "a", "--owner", me]).await;

@@ -55,7 +55,7 @@ async fn taking_a_lock_by_hand_leaves_another_holder_alone() {
         .await;
     let busy = stdout(&run(&mut shell(&cluster, script)).await);
     assert!(
-        busy.starts_with("busy resource=deploy holder=other ") && busy.lines().count() == 1,
+        busy.starts_with("busy resource=deploy holder_owner=other ") && busy.lines().count() == 1,
         "{busy}"
     );
 }

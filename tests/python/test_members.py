@@ -244,8 +244,8 @@ def test_changes_of_a_node_print_json_for_scripts(tmp_path):
     """Symptom: with `--output json`, these commands printed nothing, and the JSON parser of a script failed."""
     with Cluster(tmp_path, *[[]] * 4, partitions=1) as cluster:
         options = ["--output=json", "--timeout=30s", "--endpoints", cluster.addresses[0]]
-        for command, result in ("drain", "drained"), ("keep", "kept"), ("remove", "removed"):
-            expected = f'{{"node":4,"result":"{result}"}}\n'
+        for command, outcome in ("drain", "drained"), ("keep", "kept"), ("remove", "removed"):
+            expected = f'{{"node":4,"outcome":"{outcome}"}}\n'
             poll(lambda: kapu("node", command, 4, *options, code=None), lambda output: output.startswith(expected))
 
 

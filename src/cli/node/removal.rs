@@ -28,8 +28,8 @@ async fn await_detection_of_failures(view: &ClusterView, node: NodeId) {
             .unwrap_or(0)
             .saturating_mul(limits::SILENT_AFTER_TIMEOUTS + 1);
         note(format_args!(
-            "node {silent} does not reply; waiting {wait_ms} ms until the cluster notices that. This command has not \
-             changed the live node {node} yet; press Ctrl-C to cancel it"
+            "node {silent} does not reply; waiting {wait_ms} ms until the cluster notices that. Node {node} is live, and \
+             this command has not changed it yet; Ctrl-C cancels this command"
         ));
         SystemClock.sleep(Duration::from_millis(wait_ms)).await;
     }

@@ -6,8 +6,8 @@ use crate::cli::output::{Report, add_field, printable};
 use crate::lock::{Holder, Outcome};
 use crate::types::{FencingToken, Owner, Resource};
 
-/// The printed form of an outcome. A refusal has `holder` and `holder_token` in place of `owner` and `fencing_token`,
-/// so that a script cannot take those of another program for its own.
+/// The printed form of an outcome. A refusal has no `owner` and no `fencing_token`, so that a script cannot mistake
+/// those of the holder for its own.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Answer {
     #[serde(skip)]
@@ -17,13 +17,13 @@ pub struct Answer {
     #[serde(skip_serializing_if = "Option::is_none")]
     owner: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    holder: Option<String>,
+    holder_owner: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     identity: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     fencing_token: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    holder_token: Option<u64>,
+    holder_fencing_token: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_in_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -65,14 +65,14 @@ impl Answer {
                 slot: Some(slot),
                 ..by_caller("locked", fencing_token, expires_in_ms)
             },
-            Outcome::Busy(holder) => answer(false, "busy").refused_for(&holder),
+            Outcome::Busy(holder) => answer(false, "busy").with_other_holder(&holder),
             Outcome::Paused { ends_in_ms } => Self {
                 expires_in_ms: Some(ends_in_ms),
                 ..answer(false, "paused")
             },
             Outcome::Waiting { ahead, holder } => Self {
                 waiters: Some(ahead),
-                ..answer(false, "waiting").refused_for(&holder)
+                ..answer(false, "waiting").with_other_holder(&holder)
             },
             Outcome::Extended {
                 fencing_token,
@@ -109,9 +109,9 @@ impl Answer {
         }
     }
 
-    fn refused_for(self, holder: &Holder) -> Self {
+    fn with_other_holder(self, holder: &Holder) -> Self {
         let mut answer = self.with(holder);
-        (answer.holder, answer.holder_token) = (answer.owner.take(), answer.fencing_token.take());
+        (answer.holder_owner, answer.holder_fencing_token) = (answer.owner.take(), answer.fencing_token.take());
         answer
     }
 
@@ -133,10 +133,10 @@ impl Report for Answer {
     fn text(&self) -> String {
         let mut line = format!("{} resource={}", self.outcome, printable(&self.resource));
         add_field(&mut line, "owner", self.owner.as_ref());
-        add_field(&mut line, "holder", self.holder.as_ref());
+        add_field(&mut line, "holder_owner", self.holder_owner.as_ref());
         add_field(&mut line, "identity", self.identity.as_ref());
         add_field(&mut line, "fencing_token", self.fencing_token);
-        add_field(&mut line, "holder_token", self.holder_token);
+        add_field(&mut line, "holder_fencing_token", self.holder_fencing_token);
         add_field(&mut line, "expires_in_ms", self.expires_in_ms);
         add_field(&mut line, "slot", self.slot);
         add_field(&mut line, "held_for_ms", self.held_for_ms);

@@ -86,7 +86,7 @@ fn the_json_of_each_outcome_has_the_promised_shape() {
 fn a_refusal_never_names_the_caller_as_the_holder() {
     assert_eq!(
         json(Outcome::Busy(holder())),
-        r#"{"outcome":"busy","resource":"a","holder":"you","holder_token":7,"expires_in_ms":9,"held_for_ms":3,"info":"you@host"}"#
+        r#"{"outcome":"busy","resource":"a","holder_owner":"you","holder_fencing_token":7,"expires_in_ms":9,"held_for_ms":3,"info":"you@host"}"#
     );
 }
 
