@@ -11,10 +11,11 @@ use bytes::Bytes;
 use super::audit;
 use super::metrics::TableMetrics;
 use super::owners::Owners;
+use super::sessions::{self, SessionRequests};
 use crate::clock::millis;
 use crate::limits;
 use crate::lock::succession::tokens_skipped;
-use crate::lock::{Command, Succession, Table};
+use crate::lock::{Acquire, Command, Succession, Table};
 use crate::machine::{Answer, AppliedAs, Growth, Outbox, Recovery, RestoreError, Row, StateMachine, Ticket};
 use crate::trace::{Side, Span, Trace};
 use crate::types::{FeatureLevel, FencingToken, Full, LogTime, PartitionId};
@@ -33,6 +34,7 @@ pub struct LockMachine {
     first_token: FencingToken,
     has_warned_of_low_token: bool,
     limits: Limits,
+    session_requests: SessionRequests,
     /// The table comes from saved rows, and the audit log does not say that yet.
     is_restored: bool,
     metrics: Option<TableMetrics>,
@@ -76,6 +78,7 @@ impl LockMachine {
             first_token,
             has_warned_of_low_token: false,
             limits,
+            session_requests: SessionRequests::default(),
         }
     }
 
@@ -104,16 +107,12 @@ impl LockMachine {
         waiters + joining >= waiters_max
     }
 
-    /// Whether `command` is a request for a lock, and its owner is a session at its limit.
-    fn joins_full_session(&self, command: &[u8]) -> bool {
-        let is_full = |session: &str| self.table.session_locks(session) >= self.limits.session_locks_max;
-        if !self.table.has_session_locks() {
-            return false;
-        }
-        let Some(Command::Lock(wanted)) = decode(command) else {
-            return false;
-        };
-        wanted.owner.session().is_some_and(is_full)
+    /// Reserves one more lock for `session`, which is the owner of `wanted`.
+    fn reserve_in_session(&self, session: &str, wanted: &Acquire) -> Result<sessions::Reservation, Full> {
+        let locks_max = self.limits.session_locks_max;
+        let room = locks_max.saturating_sub(self.table.session_locks(session));
+        let reservation = self.session_requests.reserve(&wanted.owner, &wanted.resource, room);
+        reservation.ok_or(Full::Session(locks_max as u64))
     }
 
     /// After each change of the table: answers the callers that have waited, reports the events, and counts the owners.
@@ -225,8 +224,8 @@ impl StateMachine for LockMachine {
     /// extend and unlock.
     fn admit(&self, command: &[u8], earlier: &VecDeque<Bytes>, bytes_left: usize) -> Result<Growth, Full> {
         let is_line_full = self.joins_full_line(command, earlier);
-        let is_session_full = self.joins_full_session(command);
-        if !is_line_full && !is_session_full && self.limits.owners.is_none() && bytes_left > ROOM_AMPLE_BYTES {
+        let is_counted = self.limits.owners.is_some() || lock::is_wanted_by_session(command);
+        if !is_line_full && !is_counted && bytes_left > ROOM_AMPLE_BYTES {
             return Ok((limits::WAITER_COST_BYTES + 2 * command.len()).into());
         }
         let command = decode(command);
@@ -238,16 +237,18 @@ impl StateMachine for LockMachine {
         if is_line_full {
             return Err(Full::Line(self.limits.waiters_max.get() as u64));
         }
-        if is_session_full {
-            return Err(Full::Session(self.limits.session_locks_max as u64));
-        }
         if bytes > bytes_left {
             return Err(Full::Node(self.limits.bytes_max as u64));
         }
         let mut growth = Growth::from(bytes);
-        if let (Some(owners), Command::Lock(wanted)) = (&self.limits.owners, &command)
-            && wanted.owner.session().is_none()
-        {
+        let Command::Lock(wanted) = &command else {
+            return Ok(growth);
+        };
+        if let Some(session) = wanted.owner.session() {
+            growth
+                .reserved
+                .push(Box::new(self.reserve_in_session(session, wanted)?));
+        } else if let Some(owners) = &self.limits.owners {
             growth.reserved.push(Box::new(owners.reserve(&wanted.owner)?));
         }
         Ok(growth)

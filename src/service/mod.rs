@@ -10,6 +10,7 @@ mod keep_alive;
 mod machine;
 mod metrics;
 mod owners;
+mod sessions;
 #[cfg(test)]
 mod tests;
 mod unreachable;

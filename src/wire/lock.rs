@@ -199,17 +199,30 @@ pub fn wanted(command: &[u8]) -> Option<(&str, bool)> {
     Some((name, kind == LOCK))
 }
 
+/// Whether this is an encoded request for a lock, and its owner is a session. Does not decode the rest.
+#[must_use]
+pub fn is_wanted_by_session(command: &[u8]) -> bool {
+    match first_fields(command) {
+        Some((TRY_LOCK | LOCK, _, Some(owner))) => owner.starts_with(SESSION_PREFIX.as_bytes()),
+        _ => false,
+    }
+}
+
+/// The kind of an encoded command, and its next two fields. In a request for a lock, these are its name and its owner.
+type FirstFields<'c> = (u64, Option<&'c [u8]>, Option<&'c [u8]>);
+
+fn first_fields(command: &[u8]) -> Option<FirstFields<'_>> {
+    let mut fields = fields_of(command);
+    let kind = fields.read().ok()??.varint().ok()?;
+    let mut next = || fields.read().ok().flatten()?.bytes().ok();
+    Some((kind, next(), next()))
+}
+
 /// Whether the encoded `command`, if it is applied first, may change the refusal of a request of `owner` for the lock
 /// `name`: it is from the same owner, or may free the lock. Does not decode the rest.
 #[must_use]
 pub fn may_affect(command: &[u8], name: &str, owner: &Owner) -> bool {
-    let parts = || {
-        let mut fields = fields_of(command);
-        let kind = fields.read().ok()??.varint().ok()?;
-        let mut next = || fields.read().ok().flatten()?.bytes().ok();
-        Some((kind, next(), next()))
-    };
-    match parts() {
+    match first_fields(command) {
         Some((KEEP_ALIVE, ..)) => false,
         Some((TRY_LOCK | LOCK, other, by)) => other == Some(name.as_bytes()) && by == Some(owner.as_bytes()),
         // The end of a session frees other locks.

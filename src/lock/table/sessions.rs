@@ -19,8 +19,7 @@ use crate::types::{AcquisitionId, Info, LogTime, Permits, Resource};
 
 impl Table {
     /// Whether any session has a hold or a waiter.
-    #[must_use]
-    pub fn has_session_locks(&self) -> bool {
+    pub(in crate::lock) fn has_session_locks(&self) -> bool {
         !self.holds.by_session.is_empty() || !self.waiters.by_session.is_empty()
     }
 

@@ -302,3 +302,37 @@ async fn a_line_has_a_limit_also_for_requests_at_the_same_moment() {
     assert_eq!(counts, BTreeMap::from([("full", 47), ("locked", 1), ("waiting", 2)]));
     node.stop().await;
 }
+
+/// Symptom: of requests that came at the same moment, a session got all.
+#[tokio::test]
+async fn a_session_has_a_limit_also_for_requests_at_the_same_moment() {
+    let config = NodeConfig {
+        session_locks_max: 3,
+        ..voter(NodeId(1), 1)
+    };
+    let world = Env::memory(&MemoryNetwork::default()).unwrap();
+    let node = start(world, config, FencingToken(1)).await.unwrap();
+    let locks = LockHandle::new(node.handle());
+    locks.node().wait_for_leader(P).await.unwrap();
+    let take = |resource, owner: &str| {
+        let owner = Owner::new(owner.as_bytes()).unwrap();
+        let wanted = Acquire::new(resource, owner, 60_000, AcquisitionId::default());
+        send(&locks, wanted.into(), Duration::MAX)
+    };
+    let session = ".session/0/s";
+    assert!(is_locked(
+        &take(Resource::new(session).unwrap(), "alice").await.unwrap()
+    ));
+
+    // A repeated request needs no further room.
+    let numbers = [0, 0, 1, 2, 3, 1, 4];
+    let mut granted = Vec::new();
+    for (number, sent) in numbers.map(|number| (number, take(resource(number), session))) {
+        match sent.await.unwrap() {
+            Ok(Outcome::Locked { .. }) => granted.push(number),
+            other => assert_eq!(other, Err(Full::Session(3).into())),
+        }
+    }
+    assert_eq!(granted, [0, 0, 1, 2, 1]);
+    node.stop().await;
+}
