@@ -330,6 +330,9 @@ pub fn main() -> ExitCode {
 
 fn run(cli: Cli) -> Result<Exit, Failure> {
     let global = cli.global;
+    if !matches!(cli.command, Command::Lock(_) | Command::Elect(_) | Command::Helper(_)) {
+        signals::block_size_limit_signal();
+    }
     // A helper has the variables of its parent.
     if !matches!(cli.command, Command::Helper(_)) {
         variables::warn_of_misspelt(&Cli::command());

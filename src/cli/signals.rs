@@ -5,7 +5,7 @@
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
-use nix::sys::signal::SigSet;
+use nix::sys::signal::{SigSet, Signal};
 use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
 
 use crate::cli::exit::{Exit, Failure};
@@ -127,6 +127,13 @@ impl Signals {
 pub fn unblock_all() {
     // This fails only for invalid arguments.
     let _ = SigSet::all().thread_unblock();
+}
+
+/// From now on, a write beyond the limit for file sizes fails. Otherwise SIGXFSZ would end the process without a
+/// message. Call this before a thread is started, and only in a process that runs no commands of the user.
+pub fn block_size_limit_signal() {
+    // This fails only for invalid arguments.
+    let _ = SigSet::from(Signal::SIGXFSZ).thread_block();
 }
 
 fn catch(kind: SignalKind) -> Result<Stream, Failure> {

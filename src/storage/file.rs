@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
 
+use rustix::process::{Resource, getrlimit};
+
 use crate::env::{BoxFuture, Disk, DiskFile};
 
 /// A data directory. It is created when the first file is opened.
@@ -162,6 +164,21 @@ fn forget_cached(file: &File) {
     let _ = file;
 }
 
+/// Refuses a write that would end beyond the limit of this process for file sizes. The system would write the part
+/// below the limit, also in an existing file. That can be half a sector, which the next start would report as damage.
+fn check_size_limit(end: u64) -> io::Result<()> {
+    match getrlimit(Resource::Fsize).current {
+        Some(limit) if end > limit => Err(io::Error::new(
+            io::ErrorKind::FileTooLarge,
+            format!(
+                "File too large: this process may write only the first {limit} bytes of a file. Remove that limit \
+                 (`ulimit -f`, or LimitFSIZE in systemd)"
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
+
 /// The number of chunks of a file with `length` bytes.
 fn chunks(length: u64) -> usize {
     usize::try_from(length.div_ceil(CHUNK_BYTES)).expect("the system has no such files")
@@ -177,6 +194,9 @@ impl DiskFile for LockedFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
+        if len > self.len()? {
+            check_size_limit(len)?;
+        }
         self.file.set_len(len)?;
         self.filled().truncate(chunks(len));
         Ok(())
@@ -190,7 +210,9 @@ impl DiskFile for LockedFile {
         if data.is_empty() {
             return Ok(());
         }
-        self.fill(offset, offset + data.len() as u64)?;
+        let end = offset + data.len() as u64;
+        check_size_limit(end)?;
+        self.fill(offset, end)?;
         self.file.write_all_at(data, offset)
     }
 }

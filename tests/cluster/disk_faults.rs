@@ -42,30 +42,44 @@ async fn a_node_on_a_full_disk_stops_with_code_74_and_nothing_acknowledged_is_lo
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_write_that_fails_during_a_stop_gives_code_74() {
-    use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
+    use rustix::process::Signal;
 
     let mut cluster = Cluster::start(3).await;
     let name = kapu::types::Resource::new("a").unwrap();
-    // After this restart, a write beyond the size limit fails, and does not kill the node. The limit is set below.
-    for node in cluster.ids() {
-        assert_eq!(cluster.terminate(node).await, Some(0));
-        cluster.start_with_small_disk(node, u32::MAX);
-    }
-    cluster.ready().await;
     let leader = cluster.leader_of(&name).await;
 
     // The hand-over makes the leader write its vote.
     cluster.signal(leader, Signal::STOP);
-    let (current, maximum) = (Some(0), Some(0));
-    prlimit(
-        Pid::from_raw(cluster.pid(leader)),
-        Resource::Fsize,
-        Rlimit { current, maximum },
-    )
-    .unwrap();
+    limit_file_size(&cluster, leader, 0);
     cluster.signal(leader, Signal::TERM);
     cluster.signal(leader, Signal::CONT);
     assert_eq!(cluster.exit(leader).await, Some(74), "{}", cluster.log(leader));
+}
+
+/// Symptom: the node ended without a message. It had written half a sector, so its next start reported damage.
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_size_limit_in_the_middle_of_a_sector_damages_nothing() {
+    let (mut cluster, node) = (Cluster::start(1).await, NodeId(1));
+    // The log file is already larger than this.
+    limit_file_size(&cluster, node, 100_000);
+    let ledger = Ledger::default();
+    let load = Load::start(&cluster.client().await.with_timeout(GIVE_UP), &ledger, WORKERS);
+    assert_eq!(cluster.exit(node).await, Some(74), "{}", cluster.log(node));
+    load.stop().await;
+    assert!(cluster.log(node).contains("ulimit -f"), "{}", cluster.log(node));
+
+    cluster.start_node(node);
+    cluster.ready().await;
+    ledger.check(&cluster.client().await).await;
+}
+
+#[cfg(target_os = "linux")]
+fn limit_file_size(cluster: &Cluster, node: NodeId, bytes: u64) {
+    use rustix::process::{Pid, Resource, Rlimit, prlimit};
+
+    let (pid, current, maximum) = (Pid::from_raw(cluster.pid(node)), Some(bytes), Some(bytes));
+    prlimit(pid, Resource::Fsize, Rlimit { current, maximum }).unwrap();
 }
 
 /// Symptom: a node on a disk that hung logged nothing at its start, and only SIGKILL ended it.

@@ -157,8 +157,7 @@ pub fn limited(command: &Command, limits: &str) -> Command {
 
 /// The limits with which no file grows beyond `blocks`.
 pub fn small_disk(blocks: u32) -> String {
-    // Without the trap, a write beyond the limit would kill the process. With it, the write fails.
-    format!("trap '' XFSZ; ulimit -f {blocks}")
+    format!("ulimit -f {blocks}")
 }
 
 /// A pseudo terminal, with a shell script as the session leader.
