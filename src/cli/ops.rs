@@ -22,6 +22,8 @@ use answer::Answer;
 
 /// The pause before the next request if the last one did not wait.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
+/// The pause after a refusal at a limit of the cluster.
+const FULL_PAUSE: Duration = Duration::from_secs(1);
 
 /// Arguments of `kapu try-lock`.
 #[derive(Debug, clap::Args)]
@@ -185,7 +187,7 @@ async fn take(
     // An owner that has the lock already gets its hold.
     match client.request_at_once(&wanted, &mut earlier).await {
         outcome if wait.is_zero() => return outcome,
-        Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => {}
+        Ok(Outcome::Busy(_) | Outcome::Paused { .. }) | Err(ClientError::Full(_)) => {}
         Ok(outcome) if has_ended_unconfirmed(&wanted, &outcome) => {}
         Err(error) if error.is_retryable() && error.is_definite() => {}
         outcome => return outcome,
@@ -225,13 +227,18 @@ async fn wait_in_line(
             Ok(Outcome::Waiting { .. }) => {}
             Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => clock.sleep(BUSY_PAUSE.min(left)).await,
             Ok(outcome) if has_ended_unconfirmed(&waiting, outcome) => {}
-            Err(error) if error.is_retryable() => {
+            Err(error) => {
+                let pause = match error {
+                    ClientError::Full(_) => FULL_PAUSE,
+                    _ if error.is_retryable() => BUSY_PAUSE,
+                    _ => return outcome,
+                };
                 if !matches!(last, Some(Err(_))) {
                     note(format_args!("trying again: {error}"));
                 }
-                clock.sleep(BUSY_PAUSE.min(left)).await;
+                clock.sleep(pause.min(left)).await;
             }
-            _ => return outcome,
+            Ok(_) => return outcome,
         }
         last = Some(outcome);
     }

@@ -12,6 +12,7 @@ use crate::env::TokioSpawn;
 use crate::error::{CallError, RequestError};
 use crate::lock::Holder;
 use crate::status::NodeStatus;
+use crate::types::Full;
 
 fn answer(outcome: Outcome) -> Answer {
     let caller = Owner::new(b"me").unwrap();
@@ -320,4 +321,19 @@ async fn a_failed_wait_is_unknown_if_an_earlier_attempt_was_lost() {
         assert!(last.as_ref().is_err_and(ClientError::is_definite));
         assert_eq!(finish_unlocks(&client, last).await.unwrap_err().is_definite(), !is_lost);
     }
+}
+
+/// Symptom: `try-lock --wait forever` ended at once if the line was full, while `kapu lock` tried again.
+#[tokio::test(start_paused = true)]
+async fn a_wait_outlasts_a_limit() {
+    let full = || Err(RequestError::Full(Full::Node(1)));
+    let (_, client) = scripted_with_errors(vec![full(), full(), Ok(locked(1))]);
+    let outcome = take(&client, wanted(), true, AcquisitionId(5), Duration::MAX).await;
+    assert_eq!(outcome, Ok(locked(1)));
+
+    // If the limit lasts, it is the result. The last two replies are for leaving the line, and for the holder.
+    let absent = || Ok(Outcome::LockDoesNotExist);
+    let (_, client) = scripted_with_errors(vec![full(), full(), absent(), absent()]);
+    let outcome = take(&client, wanted(), true, AcquisitionId(5), FULL_PAUSE).await;
+    assert_eq!(outcome, Err(Full::Node(1).into()));
 }
