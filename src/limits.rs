@@ -24,7 +24,6 @@ pub const SESSION_INFO_BYTES_RESERVED: usize = u64::MAX.ilog10() as usize + 1;
 /// The maximum number of holders of one lock. If it is reached, further ones wait in its line.
 pub const PERMITS_MAX: u32 = 1024;
 /// The default and the maximum of `--session-locks-max`. One renewal changes all holds and waiters of a session.
-/// Requests that are not applied yet do not count.
 pub const SESSION_LOCKS_MAX: usize = 4 * 1024;
 /// The minimum lock lease, in milliseconds.
 pub const TTL_MS_MIN: u64 = 1;

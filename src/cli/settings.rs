@@ -114,8 +114,8 @@ pub struct Settings {
     #[arg(long, env = "KAPU_STREAMS_MAX", value_name = "N", value_parser = parse_limit)]
     #[serde(deserialize_with = "limit")]
     pub streams_max: Option<NonZeroUsize>,
-    /// The maximum number of locks of a session, or of a lease of etcd, in one partition: 1 to 4096. Requests that
-    /// arrive together can exceed it [default: 4096]
+    /// The maximum number of locks of a session, or of a lease of etcd, in one partition: 1 to 4096
+    /// [default: 4096]
     #[arg(long, env = "KAPU_SESSION_LOCKS_MAX", value_name = "N")]
     pub session_locks_max: Option<usize>,
     /// The maximum of --permits: 1 to 1024. Shared locks, which have 1024 permits, are always allowed [default: 1024]

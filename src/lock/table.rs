@@ -248,7 +248,10 @@ impl Table {
         self.holds.bytes() + self.waiters.bytes()
     }
 
-    /// The number of bytes that the table grows if `command` is applied now. `None` if it does not grow.
+    /// The number of bytes that `command` may add to the table. `None` if it adds nothing.
+    ///
+    /// Any lock may be free by the time the command is applied. So a request counts also if its lock is busy now, and a
+    /// repetition counts with its longer information.
     #[must_use]
     pub fn growth(&self, command: &Command) -> Option<usize> {
         if let Command::SetInfo {
@@ -265,23 +268,30 @@ impl Table {
         let Command::Lock(wanted) = command else {
             return None;
         };
-        let Acquire {
-            resource,
-            owner,
-            acquisition,
-            info,
-            ..
-        } = wanted;
-        if let Some(old) = self.session_info(wanted) {
+        let (resource, owner, info) = (&wanted.resource, &wanted.owner, &wanted.info);
+        if let Some(old) = self.earlier_info(wanted) {
             return longer_by(info, old);
         }
-        if self.has_hold(wanted) || self.waiters.find(resource, owner, *acquisition).is_some() {
-            return None;
+        match wanted.waits && self.room(self.holds.of(resource.as_str()), wanted).is_none() {
+            true => Some(waiters::cost(resource, owner, info)),
+            false => Some(holds::cost(resource, owner, info)),
         }
-        match self.room(self.holds.of(resource.as_str()), wanted) {
-            Some(_) => Some(holds::cost(resource, owner, info)),
-            None => wanted.waits.then(|| waiters::cost(resource, owner, info)),
-        }
+    }
+
+    /// Whether `wanted` has a hold or a place in the line already.
+    #[must_use]
+    pub fn is_repetition(&self, wanted: &Acquire) -> bool {
+        self.earlier_info(wanted).is_some()
+    }
+
+    /// The information of the hold or the place that `wanted` has already.
+    fn earlier_info(&self, wanted: &Acquire) -> Option<&Info> {
+        let (resource, owner, acquisition) = (&wanted.resource, &wanted.owner, wanted.acquisition);
+        let mut holds = self.holds.of(resource.as_str()).iter();
+        let of_waiter = || Some(&self.waiters.get(self.waiters.find(resource, owner, acquisition)?)?.info);
+        self.session_info(wanted)
+            .or_else(|| Some(&holds.find(|hold| hold.is_of(owner, acquisition))?.info))
+            .or_else(of_waiter)
     }
 
     /// Starts to record the owners that begin or end to hold or to wait, for [`Table::take_owner_changes`].

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::audit;
 use super::metrics::TableMetrics;
 use super::owners::Owners;
-use super::sessions::{self, SessionRequests};
+use super::session_limit::{self, SessionReservations};
 use crate::clock::millis;
 use crate::limits;
 use crate::lock::succession::tokens_skipped;
@@ -21,8 +21,8 @@ use crate::trace::{Side, Span, Trace};
 use crate::types::{FeatureLevel, FencingToken, Full, LogTime, PartitionId};
 use crate::wire::lock::{self, Logged};
 
-/// If at least this much memory is free, the leader does not decode each command before it enters the log: one command
-/// always takes less.
+/// If at least this much memory is free, the leader need not decode a command to check the memory: one command always
+/// takes less.
 const ROOM_AMPLE_BYTES: usize = 1024 * 1024;
 
 /// The state machine of a lock partition.
@@ -34,7 +34,7 @@ pub struct LockMachine {
     first_token: FencingToken,
     has_warned_of_low_token: bool,
     limits: Limits,
-    session_requests: SessionRequests,
+    session_reservations: SessionReservations,
     /// The table comes from saved rows, and the audit log does not say that yet.
     is_restored: bool,
     metrics: Option<TableMetrics>,
@@ -78,7 +78,7 @@ impl LockMachine {
             first_token,
             has_warned_of_low_token: false,
             limits,
-            session_requests: SessionRequests::default(),
+            session_reservations: SessionReservations::default(),
         }
     }
 
@@ -108,10 +108,10 @@ impl LockMachine {
     }
 
     /// Reserves one more lock for `session`, which is the owner of `wanted`.
-    fn reserve_in_session(&self, session: &str, wanted: &Acquire) -> Result<sessions::Reservation, Full> {
+    fn reserve_in_session(&self, session: &str, wanted: &Acquire) -> Result<session_limit::Reservation, Full> {
         let locks_max = self.limits.session_locks_max;
         let room = locks_max.saturating_sub(self.table.session_locks(session));
-        let reservation = self.session_requests.reserve(&wanted.owner, &wanted.resource, room);
+        let reservation = self.session_reservations.reserve(&wanted.owner, &wanted.resource, room);
         reservation.ok_or(Full::Session(locks_max as u64))
     }
 
@@ -220,12 +220,12 @@ impl StateMachine for LockMachine {
         self.table.bytes()
     }
 
-    /// Refuses only commands that would add a hold or a waiter. Holders and waiters can always repeat their requests,
-    /// extend and unlock.
+    /// Refuses only commands that may add a hold, a waiter or information. Holders and waiters can always repeat their
+    /// requests, extend and unlock.
     fn admit(&self, command: &[u8], earlier: &VecDeque<Bytes>, bytes_left: usize) -> Result<Growth, Full> {
         let is_line_full = self.joins_full_line(command, earlier);
-        let is_counted = self.limits.owners.is_some() || lock::is_wanted_by_session(command);
-        if !is_line_full && !is_counted && bytes_left > ROOM_AMPLE_BYTES {
+        let may_need_reservation = self.limits.owners.is_some() || lock::is_lock_request_of_session(command);
+        if !is_line_full && !may_need_reservation && bytes_left > ROOM_AMPLE_BYTES {
             return Ok((limits::WAITER_COST_BYTES + 2 * command.len()).into());
         }
         let command = decode(command);
@@ -234,14 +234,18 @@ impl StateMachine for LockMachine {
         else {
             return Ok(Growth::default());
         };
-        if is_line_full {
+        let new_request = match &command {
+            Command::Lock(wanted) if !self.table.is_repetition(wanted) => Some(wanted),
+            _ => None,
+        };
+        if is_line_full && new_request.is_some() {
             return Err(Full::Line(self.limits.waiters_max.get() as u64));
         }
         if bytes > bytes_left {
             return Err(Full::Node(self.limits.bytes_max as u64));
         }
         let mut growth = Growth::from(bytes);
-        let Command::Lock(wanted) = &command else {
+        let Some(wanted) = new_request else {
             return Ok(growth);
         };
         if let Some(session) = wanted.owner.session() {

@@ -10,7 +10,7 @@ mod keep_alive;
 mod machine;
 mod metrics;
 mod owners;
-mod sessions;
+mod session_limit;
 #[cfg(test)]
 mod tests;
 mod unreachable;

@@ -201,7 +201,7 @@ pub fn wanted(command: &[u8]) -> Option<(&str, bool)> {
 
 /// Whether this is an encoded request for a lock, and its owner is a session. Does not decode the rest.
 #[must_use]
-pub fn is_wanted_by_session(command: &[u8]) -> bool {
+pub fn is_lock_request_of_session(command: &[u8]) -> bool {
     match first_fields(command) {
         Some((TRY_LOCK | LOCK, _, Some(owner))) => owner.starts_with(SESSION_PREFIX.as_bytes()),
         _ => false,

@@ -5,12 +5,12 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use super::super::*;
-use super::{lock, send, voter};
+use super::{lock, send, try_lock, unlock, voter};
 use crate::error::RequestError;
 use crate::limits::HELD_LOCK_COST_BYTES;
 use crate::lock::{Acquire, Command, HoldId, Outcome, Query, Request};
 use crate::network::MemoryNetwork;
-use crate::types::{AcquisitionId, FencingToken, Full, NodeId, Owner, PartitionId, Resource};
+use crate::types::{AcquisitionId, FencingToken, Full, Info, NodeId, Owner, PartitionId, Resource};
 
 const P: PartitionId = PartitionId(0);
 /// The names in these tests have three bytes, the owners five.
@@ -303,7 +303,7 @@ async fn a_line_has_a_limit_also_for_requests_at_the_same_moment() {
     node.stop().await;
 }
 
-/// Symptom: of requests that came at the same moment, a session got all.
+/// Symptom: a session exceeded its limit if its requests arrived together.
 #[tokio::test]
 async fn a_session_has_a_limit_also_for_requests_at_the_same_moment() {
     let config = NodeConfig {
@@ -334,5 +334,69 @@ async fn a_session_has_a_limit_also_for_requests_at_the_same_moment() {
         }
     }
     assert_eq!(granted, [0, 0, 1, 2, 1]);
+    node.stop().await;
+}
+
+/// A node with little memory, on which [`SESSION`] and each other owner may have one lock.
+async fn start_with_low_limits() -> (Node, LockHandle) {
+    let config = NodeConfig {
+        state_bytes_max: LOCKS_MAX * LOCK_BYTES,
+        session_locks_max: 1,
+        owner_locks_max: Some(1),
+        ..voter(NodeId(1), 1)
+    };
+    let world = Env::memory(&MemoryNetwork::default()).unwrap();
+    let node = start(world, config, FencingToken(1)).await.unwrap();
+    let locks = LockHandle::new(node.handle());
+    locks.node().wait_for_leader(P).await.unwrap();
+    assert!(is_locked(&locks.request(with_info(SESSION, "admin", 0)).await));
+    (node, locks)
+}
+
+const SESSION: &str = ".session/0/s";
+
+fn with_info(name: &str, owner: &str, info_bytes: usize) -> Request {
+    let (name, owner) = (Resource::new(name).unwrap(), Owner::new(owner.as_bytes()).unwrap());
+    Request::from(Acquire {
+        info: Info::new(&"x".repeat(info_bytes)).unwrap(),
+        ..Acquire::new(name, owner, 60_000, AcquisitionId::default())
+    })
+}
+
+/// Symptom: no limit applied to a request that came right after an unlock, because the lock still looked busy.
+#[tokio::test]
+async fn the_limits_apply_to_a_lock_that_is_being_released() {
+    let (node, locks) = start_with_low_limits().await;
+    for (name, owner) in [("a", "alice"), ("b", SESSION)] {
+        assert!(is_locked(&locks.request(with_info(name, owner, 0)).await));
+    }
+    let memory = Full::Node((LOCKS_MAX * LOCK_BYTES) as u64);
+    for (owner, info_bytes, full) in [
+        ("alice", 0, Full::Owner(1)),
+        (SESSION, 0, Full::Session(1)),
+        ("carol", 4096, memory),
+        ("bobby", 4096, memory),
+    ] {
+        assert!(is_locked(&locks.request(try_lock("bobby")).await));
+        let sent = [unlock("bobby"), with_info("name", owner, info_bytes)];
+        let [unlocked, refused] = sent.map(|request| send(&locks, request, Duration::MAX));
+        assert_eq!(unlocked.await.unwrap(), Ok(Outcome::Unlocked));
+        assert_eq!(refused.await.unwrap(), Err(full.into()), "{owner}");
+    }
+    node.stop().await;
+}
+
+/// Symptom: a full session could not replace the information of its own lock.
+#[tokio::test]
+async fn a_repetition_with_longer_information_is_not_a_further_lock() {
+    let (node, locks) = start_with_low_limits().await;
+    for (name, owner) in [("a", "alice"), ("b", SESSION)] {
+        for info_bytes in [0, 5] {
+            assert!(
+                is_locked(&locks.request(with_info(name, owner, info_bytes)).await),
+                "{owner}"
+            );
+        }
+    }
     node.stop().await;
 }
