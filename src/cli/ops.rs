@@ -22,8 +22,8 @@ use answer::Answer;
 
 /// The pause before the next request if the last one did not wait.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
-/// The pause after a refusal at a limit of the cluster.
-const FULL_PAUSE: Duration = Duration::from_secs(1);
+/// The longest pause after a refusal at a limit. The library tries again after the same errors, in `Acquisition::run`.
+const FULL_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Arguments of `kapu try-lock`.
 #[derive(Debug, clap::Args)]
@@ -37,7 +37,7 @@ pub struct TryLockArgs {
     /// The duration of the lease: 1ms to 24h
     #[arg(long, default_value = "30s", value_name = "TIME", value_parser = duration::parse, allow_hyphen_values = true)]
     ttl: Duration,
-    /// How long to wait in line while others hold the lock, or `forever`
+    /// How long to wait while others hold the lock or a limit of the cluster is reached, or `forever`
     #[arg(long, default_value = "0s", value_name = "TIME", value_parser = duration::parse_wait, allow_hyphen_values = true)]
     wait: Duration,
     #[command(flatten)]
@@ -229,7 +229,7 @@ async fn wait_in_line(
             Ok(outcome) if has_ended_unconfirmed(&waiting, outcome) => {}
             Err(error) => {
                 let pause = match error {
-                    ClientError::Full(_) => FULL_PAUSE,
+                    ClientError::Full(_) => (left / 2).clamp(BUSY_PAUSE, FULL_PAUSE_MAX),
                     _ if error.is_retryable() => BUSY_PAUSE,
                     _ => return outcome,
                 };
@@ -262,7 +262,7 @@ async fn leave_line(
         }),
         (_, Ok(Outcome::Waiting { holder, .. })) => Ok(Outcome::Busy(holder)),
         // The cluster replies again, for example after a change of leader.
-        (Ok(_), Err(error)) => match client.holder(waiting.resource.as_str()).await {
+        (Ok(_), Err(error)) if error.is_retryable() => match client.holder(waiting.resource.as_str()).await {
             Ok(Some(holder)) => Ok(Outcome::Busy(holder)),
             _ => Err(error),
         },

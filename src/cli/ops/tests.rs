@@ -323,17 +323,26 @@ async fn a_failed_wait_is_unknown_if_an_earlier_attempt_was_lost() {
     }
 }
 
-/// Symptom: `try-lock --wait forever` ended at once if the line was full, while `kapu lock` tried again.
+/// Symptom: `try-lock --wait` ended at once at a limit, while `kapu lock` tried again.
 #[tokio::test(start_paused = true)]
 async fn a_wait_outlasts_a_limit() {
-    let full = || Err(RequestError::Full(Full::Node(1)));
-    let (_, client) = scripted_with_errors(vec![full(), full(), Ok(locked(1))]);
-    let outcome = take(&client, wanted(), true, AcquisitionId(5), Duration::MAX).await;
-    assert_eq!(outcome, Ok(locked(1)));
+    let full = || Err(RequestError::Full(Full::Line(1)));
+    for wait in [Duration::MAX, FULL_PAUSE_MAX] {
+        let (_, client) = scripted_with_errors(vec![full(), full(), Ok(locked(1))]);
+        assert_eq!(
+            take(&client, wanted(), true, AcquisitionId(5), wait).await,
+            Ok(locked(1))
+        );
+    }
+}
 
-    // If the limit lasts, it is the result. The last two replies are for leaving the line, and for the holder.
-    let absent = || Ok(Outcome::LockDoesNotExist);
-    let (_, client) = scripted_with_errors(vec![full(), full(), absent(), absent()]);
-    let outcome = take(&client, wanted(), true, AcquisitionId(5), FULL_PAUSE).await;
-    assert_eq!(outcome, Err(Full::Node(1).into()));
+/// Symptom: the command said "busy" for a semaphore with free permits.
+#[tokio::test(start_paused = true)]
+async fn a_wait_that_ends_at_a_limit_names_it_also_if_the_lock_has_a_holder() {
+    let (_, client) = scripted(vec![Outcome::InvalidOwner, got()]);
+    let full = Err(ClientError::Full(Full::Session(1)));
+    assert_eq!(
+        leave_line(&client, wanted(), full.clone(), &Earlier::default()).await,
+        full
+    );
 }
