@@ -330,7 +330,11 @@ pub fn main() -> ExitCode {
 
 fn run(cli: Cli) -> Result<Exit, Failure> {
     let global = cli.global;
-    if !matches!(cli.command, Command::Lock(_) | Command::Elect(_) | Command::Helper(_)) {
+    // These start a command of the user, which would inherit the blocked signal.
+    if !matches!(
+        cli.command,
+        Command::Lock(_) | Command::Elect(_) | Command::Dev(_) | Command::Helper(_)
+    ) {
         signals::block_size_limit_signal();
     }
     // A helper has the variables of its parent.

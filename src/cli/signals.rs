@@ -129,8 +129,9 @@ pub fn unblock_all() {
     let _ = SigSet::all().thread_unblock();
 }
 
-/// From now on, a write beyond the limit for file sizes fails. Otherwise SIGXFSZ would end the process without a
-/// message. Call this before a thread is started, and only in a process that runs no commands of the user.
+/// Blocks SIGXFSZ, so that a write beyond `ulimit -f` returns an error. Otherwise the signal ends the process without a
+/// message. `FileDisk` refuses such writes earlier, but SQLite and log files do not use it. Call this before a thread
+/// is started.
 pub fn block_size_limit_signal() {
     // This fails only for invalid arguments.
     let _ = SigSet::from(Signal::SIGXFSZ).thread_block();

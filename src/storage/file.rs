@@ -166,6 +166,8 @@ fn forget_cached(file: &File) {
 
 /// Refuses a write that would end beyond the limit of this process for file sizes. The system would write the part
 /// below the limit, also in an existing file. That can be half a sector, which the next start would report as damage.
+///
+/// The limit is read for each write, because `prlimit` can lower it while the node runs.
 fn check_size_limit(end: u64) -> io::Result<()> {
     match getrlimit(Resource::Fsize).current {
         Some(limit) if end > limit => Err(io::Error::new(
