@@ -298,7 +298,8 @@ impl LockBuilder {
         Ok(guard)
     }
 
-    /// The same, but returns `None` in place of [`ClientError::Busy`]. Do not use the resource without checking that.
+    /// Waits as long as [`LockBuilder::acquire`], but returns `None` if the lock stays busy. With `None`, the caller
+    /// does not hold the lock.
     ///
     /// # Errors
     /// The other errors of [`LockBuilder::acquire`].

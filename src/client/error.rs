@@ -66,7 +66,7 @@ pub enum ClientError {
     #[error("the lock {resource:?} is busy; wait longer, or try again later")]
     #[non_exhaustive]
     Busy {
-        /// Its name.
+        /// The name of the lock. With `lock_all`, the lock that ended the acquisition.
         resource: String,
     },
     /// Definite: a limit is reached: for held locks, for the waiters of a lock, or for watchers.

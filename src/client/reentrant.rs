@@ -62,7 +62,7 @@ impl ReentrantLock {
         Ok(ReentrantGuard(guard))
     }
 
-    /// The same, but returns `None` in place of [`ClientError::Busy`].
+    /// Like [`Self::acquire`], but returns `None` in place of [`ClientError::Busy`].
     ///
     /// # Errors
     /// As [`LockBuilder::acquire_or_none`].

@@ -50,23 +50,24 @@ impl LockAllBuilder {
         let names: BTreeSet<&String> = self.names.iter().collect();
         loop {
             let mut guards = acquire_in_order(&lock, &names, deadline).await?;
-            let Some(lost) = guards.0.iter().find(|guard| !guard.is_held()) else {
-                // The times begin when the program has all locks.
-                join_all(guards.0.iter().map(|guard| guard.start_hold_time(hold_time))).await;
-                let place = |guard: &LockGuard| self.names.iter().position(|name| name == guard.resource().as_str());
-                guards.0.sort_by_key(place);
-                return Ok(guards);
-            };
-            // It was lost while this waited for another.
-            let resource = lost.resource().as_str().to_owned();
-            guards.give_up().await;
-            if client.now() >= deadline {
-                return Err(ClientError::Busy { resource });
+            if let Some(lost) = guards.0.iter().find(|guard| !guard.is_held()) {
+                // An earlier lock was lost during the wait for a later one.
+                let resource = lost.resource().as_str().to_owned();
+                guards.give_up().await;
+                if client.now() >= deadline {
+                    return Err(ClientError::Busy { resource });
+                }
+                continue;
             }
+            // The times begin when the program has all locks.
+            join_all(guards.0.iter().map(|guard| guard.start_hold_time(hold_time))).await;
+            let place = |guard: &LockGuard| self.names.iter().position(|name| name == guard.resource().as_str());
+            guards.0.sort_by_key(place);
+            return Ok(guards);
         }
     }
 
-    /// The same, but returns `None` in place of [`ClientError::Busy`].
+    /// Like [`Self::acquire`], but returns `None` in place of [`ClientError::Busy`].
     ///
     /// # Errors
     /// As [`LockBuilder::acquire_or_none`].

@@ -112,9 +112,9 @@ pub const LEASE_REQUESTS_MAX: usize = 128;
 pub const CONNECTION_LEASE_REQUESTS_MAX: usize = 32 * 1024;
 /// The maximum size of the path and the headers of a request, in bytes. See also [`http1_head_bytes_max`].
 pub const HEAD_BYTES_MAX: u32 = 16 * 1024;
-/// A connection of HTTP/1 is closed if the head of its next request is not complete after this time. A request that
-/// is sent just then fails. So this is longer than the 60 s for which many load balancers keep an idle connection, and
-/// it is not a usual interval between renewals.
+/// A connection of HTTP/1 is closed if the head of its next request is not complete after this time, so this is also
+/// the idle timeout. A request fails if it is sent while the node closes the connection. Therefore the value is above
+/// the idle timeout of many load balancers (60 s), and differs from common intervals between renewals.
 pub const HTTP1_HEAD_TIME_MAX: Duration = Duration::from_secs(75);
 /// The maximum size of the body of a REST request, in bytes. JSON needs up to six bytes for each byte of a text.
 pub const BODY_BYTES_MAX: usize = 6 * REQUEST_BYTES_MAX;

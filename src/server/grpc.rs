@@ -67,7 +67,7 @@ where
     tokio::select! {
         biased;
         response = service.oneshot(request) => response,
-        // Most clients also report this status if their own timer ends first.
+        // Most clients report `DEADLINE_EXCEEDED` at their own timeout too; tonic reports `CANCELLED`.
         () = clock.sleep(timeout) => Ok(Status::deadline_exceeded("the deadline of the call has passed").into_http()),
     }
 }

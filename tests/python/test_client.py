@@ -107,14 +107,14 @@ def test_a_waiter_has_a_short_lease_until_it_gets_the_lock(follower, client, thr
         poll(lambda: follower.holder(name)["expires_in_ms"] > WAITING_TTL_MAX * 1000)
 
 
-def test_without_a_timeout_a_free_lock_is_granted_and_a_held_one_is_busy(client, name):
+def test_without_waiting_a_free_lock_is_granted_and_a_held_one_is_busy(client, name):
     """Symptom: a free lock timed out, too, so a job never ran."""
     with client.lock(name, LONG, timeout=0), pytest.raises(Busy):
         client.lock(name, LONG, timeout=0)
 
 
 def test_a_very_short_wait_joins_the_line_and_gets_a_free_lock(client, name):
-    """Symptom: with a timeout of a millisecond, a healthy node could not reply in time."""
+    """Symptom: a healthy node could not reply within a tiny timeout, and a short wait never got a contended lock."""
 
     def lock():
         with contextlib.suppress(TimeoutError):
