@@ -10,8 +10,7 @@ use bytes::Bytes;
 
 use super::audit;
 use super::metrics::TableMetrics;
-use super::owners::Owners;
-use super::session_limit::{self, SessionReservations};
+use super::owners::{Owners, Reservation};
 use crate::clock::millis;
 use crate::limits;
 use crate::lock::succession::tokens_skipped;
@@ -34,7 +33,8 @@ pub struct LockMachine {
     first_token: FencingToken,
     has_warned_of_low_token: bool,
     limits: Limits,
-    session_reservations: SessionReservations,
+    /// Only the reservations of sessions. The table counts their holds and waiters.
+    sessions: Owners,
     /// The table comes from saved rows, and the audit log does not say that yet.
     is_restored: bool,
     metrics: Option<TableMetrics>,
@@ -51,7 +51,7 @@ pub struct Limits {
     pub waiters_max: NonZeroUsize,
     /// The number of holds and waiters of one session.
     pub session_locks_max: usize,
-    /// The number of locks of each owner, if that is limited.
+    /// The number of locks of each owner in all partitions of this node, if that is limited.
     pub owners: Option<Owners>,
     /// A newer command stops the node, as it would stop a version with this level.
     pub level: FeatureLevel,
@@ -77,8 +77,8 @@ impl LockMachine {
             table,
             first_token,
             has_warned_of_low_token: false,
+            sessions: Owners::new(limits.session_locks_max as u64),
             limits,
-            session_reservations: SessionReservations::default(),
         }
     }
 
@@ -107,12 +107,16 @@ impl LockMachine {
         waiters + joining >= waiters_max
     }
 
-    /// Reserves one more lock for `session`, which is the owner of `wanted`.
-    fn reserve_in_session(&self, session: &str, wanted: &Acquire) -> Result<session_limit::Reservation, Full> {
-        let locks_max = self.limits.session_locks_max;
-        let room = locks_max.saturating_sub(self.table.session_locks(session));
-        let reservation = self.session_reservations.reserve(&wanted.owner, &wanted.resource, room);
-        reservation.ok_or(Full::Session(locks_max as u64))
+    /// Reserves one more lock for the owner of `wanted`, if that has a limit.
+    fn reserve(&self, wanted: &Acquire) -> Result<Option<Reservation>, Full> {
+        match (wanted.owner.session(), &self.limits.owners) {
+            (Some(session), _) => {
+                let in_table = self.table.session_locks(session) as u64;
+                self.sessions.reserve(wanted, in_table).map_err(Full::Session)
+            }
+            (None, Some(owners)) => owners.reserve(wanted, 0).map_err(Full::Owner),
+            (None, None) => Ok(None),
+        }
     }
 
     /// After each change of the table: answers the callers that have waited, reports the events, and counts the owners.
@@ -128,6 +132,18 @@ impl LockMachine {
             owners.count(self.table.take_owner_changes());
         }
     }
+}
+
+/// Whether the information in a repeated request is ignored. It is stored if the owner is a session, or if a command in
+/// `earlier` ends the old hold.
+fn keeps_old_info(wanted: &Acquire, earlier: &VecDeque<Bytes>) -> bool {
+    wanted.owner.session().is_none() && !is_affected(wanted, earlier)
+}
+
+/// Whether a command in `earlier` may change the outcome of `wanted`.
+fn is_affected(wanted: &Acquire, earlier: &VecDeque<Bytes>) -> bool {
+    let (name, owner) = (wanted.resource.as_str(), &wanted.owner);
+    earlier.iter().any(|earlier| lock::may_affect(earlier, name, owner))
 }
 
 /// A command of a client that this node has encoded; `None` if it is a succession.
@@ -236,6 +252,7 @@ impl StateMachine for LockMachine {
         };
         let new_request = match &command {
             Command::Lock(wanted) if !self.table.is_repetition(wanted) => Some(wanted),
+            Command::Lock(wanted) if keeps_old_info(wanted, earlier) => return Ok(Growth::default()),
             _ => None,
         };
         if is_line_full && new_request.is_some() {
@@ -245,15 +262,10 @@ impl StateMachine for LockMachine {
             return Err(Full::Node(self.limits.bytes_max as u64));
         }
         let mut growth = Growth::from(bytes);
-        let Some(wanted) = new_request else {
-            return Ok(growth);
-        };
-        if let Some(session) = wanted.owner.session() {
-            growth
-                .reserved
-                .push(Box::new(self.reserve_in_session(session, wanted)?));
-        } else if let Some(owners) = &self.limits.owners {
-            growth.reserved.push(Box::new(owners.reserve(&wanted.owner)?));
+        if let Some(wanted) = new_request
+            && let Some(reservation) = self.reserve(wanted)?
+        {
+            growth.reserved.push(Box::new(reservation));
         }
         Ok(growth)
     }
@@ -265,8 +277,7 @@ impl StateMachine for LockMachine {
             return None;
         };
         let outcome = self.table.refusal(now, &wanted)?;
-        let is_affected = |earlier: &Bytes| lock::may_affect(earlier, wanted.resource.as_str(), &wanted.owner);
-        (!earlier.iter().any(is_affected)).then(|| Answer::new(outcome))
+        (!is_affected(&wanted, earlier)).then(|| Answer::new(outcome))
     }
 
     fn query(&self, now: LogTime, query: &[u8]) -> Answer {

@@ -10,7 +10,6 @@ mod keep_alive;
 mod machine;
 mod metrics;
 mod owners;
-mod session_limit;
 #[cfg(test)]
 mod tests;
 mod unreachable;
