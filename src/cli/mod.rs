@@ -221,8 +221,7 @@ command, and is a candidate again. On SIGTERM, the leader resigns when its comma
   owner=$(cat /proc/sys/kernel/random/uuid)
   token=$(kapu try-lock demo --owner \"$owner\" --wait 1m --output token)
 
-An owner that has the lock already gets it again, with the same token. So no two programs may use the
-same owner.")]
+An owner that has the lock already gets it again, with the same token. So no two programs may use the same owner.")]
     TryLock(ops::TryLockArgs),
     /// Prolong the lease of a lock
     #[command(after_help = "Example:
@@ -330,13 +329,6 @@ pub fn main() -> ExitCode {
 
 fn run(cli: Cli) -> Result<Exit, Failure> {
     let global = cli.global;
-    // These start a command of the user, which would inherit the blocked signal.
-    if !matches!(
-        cli.command,
-        Command::Lock(_) | Command::Elect(_) | Command::Dev(_) | Command::Helper(_)
-    ) {
-        signals::block_size_limit_signal();
-    }
     // A helper has the variables of its parent.
     if !matches!(cli.command, Command::Helper(_)) {
         variables::warn_of_misspelt(&Cli::command());
@@ -413,7 +405,10 @@ fn with_client(global: &Global, work: impl AsyncFnOnce(Client) -> Result<Exit, F
 fn block_on(work: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::new(Exit::No, format_args!("cannot start a runtime: {error}")))?;
-    let result = runtime.block_on(work);
+    let result = runtime.block_on(async {
+        signals::survive_size_limit()?;
+        work.await
+    });
     runtime.shutdown_background();
     result
 }

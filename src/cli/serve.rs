@@ -27,7 +27,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{note, print};
 use crate::cli::restore::refuse_unfinished_restore;
 use crate::cli::settings::{ServeConfig, Settings};
-use crate::cli::signals::{Signals, has_terminal};
+use crate::cli::signals::{Signals, has_terminal, survive_size_limit};
 use crate::cli::warnings::Warnings;
 use crate::cli::{Global, logging, rivals, seams};
 use crate::clock::{BoxFuture, Clock, SystemClock};
@@ -111,6 +111,7 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     // It is dropped before the runtime, which would wait for these threads after a panic.
     let _dns_threads = keep_threads_for_dns(&runtime);
     let result = runtime.block_on(async {
+        survive_size_limit()?;
         // Subscribe before the watchdog does; otherwise `serve` could miss an early signal.
         let mut signals = Signals::catch()?;
         // Without a terminal, SIGHUP asks for a reload, even if this node has no files to reload.

@@ -129,12 +129,15 @@ pub fn unblock_all() {
     let _ = SigSet::all().thread_unblock();
 }
 
-/// Blocks SIGXFSZ, so that a write beyond `ulimit -f` returns an error. Otherwise the signal ends the process without a
-/// message. `FileDisk` refuses such writes earlier, but SQLite and log files do not use it. Call this before a thread
-/// is started.
-pub fn block_size_limit_signal() {
-    // This fails only for invalid arguments.
-    let _ = SigSet::from(Signal::SIGXFSZ).thread_block();
+/// Catches SIGXFSZ, so that a write beyond `ulimit -f` returns an error. Otherwise the signal ends the process without
+/// a message. `FileDisk` refuses such writes earlier, but SQLite and log files do not use it. A child process does not
+/// inherit this. Needs a tokio runtime.
+///
+/// # Errors
+/// As [`Signals::catch`].
+pub fn survive_size_limit() -> Result<(), Failure> {
+    // tokio never removes a handler.
+    catch(SignalKind::from_raw(Signal::SIGXFSZ as i32)).map(drop)
 }
 
 fn catch(kind: SignalKind) -> Result<Stream, Failure> {

@@ -8,7 +8,7 @@ use kapu::types::NodeId;
 use crate::harness::Cluster;
 use crate::ledger::Ledger;
 use crate::load::Load;
-use crate::process::{run, until};
+use crate::process::{limited, run, small_disk, until};
 
 /// Enough to start, but not enough for the load.
 const DISK_BLOCKS: u32 = 1024;
@@ -74,12 +74,21 @@ async fn a_size_limit_in_the_middle_of_a_sector_damages_nothing() {
     ledger.check(&cluster.client().await).await;
 }
 
+/// Symptom: its first message ended `kapu lock`, because the file for its errors had reached the limit.
+#[tokio::test]
+async fn a_command_runs_although_kapu_cannot_write_its_warning() {
+    let (cluster, folder) = (Cluster::start(1).await, tempfile::tempdir().unwrap());
+    let lock = cluster.at(&["lock", "a", "--lock-delay=1s", "--grace=2s", "--", "sh", "-c", "exit 7"]);
+    let limits = format!("exec 2>{}/errors; {}", folder.path().display(), small_disk(0));
+    assert_eq!(run(&mut limited(&lock, &limits)).await.status.code(), Some(7));
+}
+
 #[cfg(target_os = "linux")]
 fn limit_file_size(cluster: &Cluster, node: NodeId, bytes: u64) {
     use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
     let (pid, current, maximum) = (Pid::from_raw(cluster.pid(node)), Some(bytes), Some(bytes));
-    prlimit(pid, Resource::Fsize, Rlimit { current, maximum }).unwrap();
+    prlimit(pid, Resource::Fsize, Rlimit { current, maximum }).expect("the node runs");
 }
 
 /// Symptom: a node on a disk that hung logged nothing at its start, and only SIGKILL ended it.
