@@ -9,6 +9,9 @@ use crate::raft::FollowerStatus;
 use crate::status::{NodeInfo, NodeStatus, PartitionStatus};
 use crate::types::{NodeId, list_nodes};
 
+/// A node that uses more of its memory limit is reported.
+const NEARLY_FULL_PERCENT: u64 = 90;
+
 /// Names the nodes without a reply that partitions need to elect a leader. Before the founding, each node says itself
 /// what it waits for.
 fn needed_nodes(view: &ClusterView) -> Option<String> {
@@ -126,6 +129,22 @@ pub fn memory_limits(view: &ClusterView) -> Option<String> {
         "--state-bytes-max is {low} bytes at node {small}, but {high} at node {large}. At its limit, node {small} refuses new \
          locks in the partitions that it leads; give all nodes the same value"
     ))
+}
+
+/// Names the nodes that have reached their memory limit, or nearly.
+pub fn full_nodes(view: &ClusterView) -> Option<String> {
+    let is_full = |status: &&NodeStatus| {
+        let bytes: u64 = status.partitions.iter().map(|replica| replica.state_bytes).sum();
+        bytes > status.state_bytes_max / 100 * NEARLY_FULL_PERCENT
+    };
+    let full = Vec::from_iter(view.statuses().filter(is_full).map(|status| status.node_id));
+    (!full.is_empty()).then(|| {
+        format!(
+            "node {} uses more than {NEARLY_FULL_PERCENT} % of --state-bytes-max. At that limit, a node refuses new locks in the \
+             partitions that it leads. Look for forgotten locks with `kapu list`, or raise the limit",
+            list_nodes(&full)
+        )
+    })
 }
 
 /// The lowest and the highest value of a setting, with their nodes, if one is more than twice the other. So a rolling

@@ -79,7 +79,7 @@ pub fn report_waiting() -> impl Fn(&Resource, &Waiting) + Send + Sync + 'static 
     let last = Mutex::new((None, Duration::ZERO));
     move |name, waiting| {
         let (key, text) = match waiting {
-            Waiting::Unreachable(error) => {
+            Waiting::Retrying(error) => {
                 let message = Failure::from(error.clone()).message;
                 (Reported::Reason(message.clone()), format!("trying again: {message}"))
             }

@@ -96,7 +96,7 @@ pub struct Settings {
     pub election_timeout: Option<Duration>,
     /// The memory limit for held locks and waiting clients on this node, in bytes; at the limit, no new ones are
     /// accepted [default: 1073741824]
-    #[arg(long, env = "KAPU_STATE_BYTES_MAX", value_name = "BYTES")]
+    #[arg(long, env = "KAPU_STATE_BYTES_MAX", value_name = "BYTES", value_parser = parse_bytes)]
     pub state_bytes_max: Option<usize>,
     /// The maximum number of locks that an owner holds or waits for in the partitions of one node; not for leases of
     /// etcd, which have their own limit [default: no limit]
@@ -114,8 +114,8 @@ pub struct Settings {
     #[arg(long, env = "KAPU_STREAMS_MAX", value_name = "N", value_parser = parse_limit)]
     #[serde(deserialize_with = "limit")]
     pub streams_max: Option<NonZeroUsize>,
-    /// The maximum number of locks of a session, or of a lease of etcd, in one partition: 1 to 4096
-    /// [default: 4096]
+    /// The maximum number of locks of a session, or of a lease of etcd, in one partition: 1 to 4096. A lease also
+    /// needs one for each other partition that it has used, so choose more than --partitions [default: 4096]
     #[arg(long, env = "KAPU_SESSION_LOCKS_MAX", value_name = "N")]
     pub session_locks_max: Option<usize>,
     /// The maximum of --permits: 1 to 1024. Shared locks, which have 1024 permits, are always allowed [default: 1024]
@@ -439,6 +439,11 @@ const fn check_threads(threads: usize) -> Result<usize, ConfigError> {
         1..=limits::THREADS_MAX => Ok(threads),
         _ => Err(ConfigError::Threads(threads)),
     }
+}
+
+fn parse_bytes(text: &str) -> Result<usize, &'static str> {
+    text.parse()
+        .map_err(|_| "give a number of bytes without a unit, such as 1073741824 for 1 GiB")
 }
 
 fn parse_limit(text: &str) -> Result<NonZeroUsize, &'static str> {

@@ -87,6 +87,7 @@ fn hints(view: &ClusterView) -> impl Iterator<Item = String> {
         advice::about_missing_nodes(view),
         advice::about_placement(view),
         advice::memory_limits(view),
+        advice::full_nodes(view),
         advice::upgrade(view),
         advice::time_ahead(view, SystemClock.wall()),
     ];

@@ -45,8 +45,9 @@ pub enum Waiting {
         /// The current holder, or one of them.
         holder: Holder,
     },
-    /// The cluster does not reply at the moment, or a limit is reached.
-    Unreachable(ClientError),
+    /// The last request failed, and is repeated: the cluster does not reply at the moment, or a limit is reached
+    /// ([`ClientError::Full`]).
+    Retrying(ClientError),
 }
 
 type OnWaiting = Arc<dyn Fn(&Resource, &Waiting) + Send + Sync>;
@@ -405,7 +406,7 @@ impl Acquisition {
 
     async fn pause_after(&self, error: ClientError, backoff: &mut Backoff, deadline: Duration) {
         if self.client.now() < deadline {
-            self.report(&Waiting::Unreachable(error));
+            self.report(&Waiting::Retrying(error));
             self.pause(backoff, deadline).await;
         }
     }

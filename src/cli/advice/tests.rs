@@ -317,3 +317,14 @@ fn a_waiting_removal_names_all_leaving_nodes() {
     assert!(advice(1).ends_with("removal of node 2, unless you first run `kapu node keep 2`"));
     assert!(advice(2).ends_with("removal of node 2, 3, unless you first run `kapu node keep` for each of them"));
 }
+
+/// Symptom: a node refused each new lock, and `kapu status` only said that it was up.
+#[test]
+fn a_node_near_its_memory_limit_is_reported() {
+    let is_reported = |state_bytes| {
+        let mut status = status(1, &[(Role::Leader, 1)]);
+        (status.state_bytes_max, status.partitions[0].state_bytes) = (1000, state_bytes);
+        full_nodes(&ClusterView::of(vec![("h1:1".to_owned(), Ok(status))])).is_some()
+    };
+    assert_eq!([900, 901].map(is_reported), [false, true]);
+}
