@@ -402,6 +402,17 @@ def test_the_example_skips_a_node_of_another_cluster(cluster, tmp_path, name, mo
         assert example["failure"](refused.value) == "other-cluster"
 
 
+def test_the_example_does_not_repeat_a_single_attempt_at_a_limit(tmp_path, monkeypatch):
+    """Symptom: at a limit, a wait of 3 s lasted 30 s."""
+    with Cluster(tmp_path, ["--state-bytes-max", 4000], partitions=1) as cluster:
+        example = run_example(monkeypatch, cluster.nodes[0].status()["cluster_id"], cluster.addresses)
+        request = lock_pb2.LockRequest(resource="a", owner=b"a", ttl_ms=1000, info="x" * 4096)
+        with mock.patch.object(grpc, "insecure_channel", wraps=grpc.insecure_channel) as connect:
+            with pytest.raises(grpc.RpcError) as refused:
+                example["call"]("TryLock", request)
+        assert (example["failure"](refused.value), connect.call_count) == ("full", 1)
+
+
 def test_the_example_reads_the_clock_before_a_write(cluster, name, monkeypatch):
     """Symptom: after a pause of its process, it wrote before its thread had noticed the end of the lease."""
     example = run_example(monkeypatch, cluster.nodes[0].status()["cluster_id"], cluster.addresses)
