@@ -137,13 +137,8 @@ impl LockMachine {
 /// Whether the information in a repeated request is ignored. It is stored if the owner is a session, or if a command in
 /// `earlier` ends the old hold.
 fn keeps_old_info(wanted: &Acquire, earlier: &VecDeque<Bytes>) -> bool {
-    wanted.owner.session().is_none() && !is_affected(wanted, earlier)
-}
-
-/// Whether a command in `earlier` may change the outcome of `wanted`.
-fn is_affected(wanted: &Acquire, earlier: &VecDeque<Bytes>) -> bool {
-    let (name, owner) = (wanted.resource.as_str(), &wanted.owner);
-    earlier.iter().any(|earlier| lock::may_affect(earlier, name, owner))
+    let releases = |earlier: &Bytes| lock::releases(earlier, wanted.resource.as_str());
+    wanted.owner.session().is_none() && !earlier.iter().any(releases)
 }
 
 /// A command of a client that this node has encoded; `None` if it is a succession.
@@ -277,7 +272,8 @@ impl StateMachine for LockMachine {
             return None;
         };
         let outcome = self.table.refusal(now, &wanted)?;
-        (!is_affected(&wanted, earlier)).then(|| Answer::new(outcome))
+        let is_affected = |earlier: &Bytes| lock::may_affect(earlier, wanted.resource.as_str(), &wanted.owner);
+        (!earlier.iter().any(is_affected)).then(|| Answer::new(outcome))
     }
 
     fn query(&self, now: LogTime, query: &[u8]) -> Answer {

@@ -208,6 +208,12 @@ pub fn is_lock_request_of_session(command: &[u8]) -> bool {
     }
 }
 
+/// Whether the encoded `command` gives up a hold or a place of the lock `name`. Does not decode the rest.
+#[must_use]
+pub fn releases(command: &[u8], name: &str) -> bool {
+    matches!(first_fields(command), Some((UNLOCK | FORCE_RELEASE | LEAVE, Some(other), _)) if other == name.as_bytes())
+}
+
 /// The kind of an encoded command, and its next two fields. In a request for a lock, these are its name and its owner.
 type FirstFields<'c> = (u64, Option<&'c [u8]>, Option<&'c [u8]>);
 

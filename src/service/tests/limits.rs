@@ -399,7 +399,10 @@ async fn a_repetition_with_longer_information_is_not_a_further_lock() {
         }
     }
     // Only a session stores the new information, so others need no memory for it.
-    assert!(is_locked(&locks.request(with_info("a", "alice", 4096)).await));
+    let sent = [0, 4096].map(|info_bytes| send(&locks, with_info("a", "alice", info_bytes), Duration::MAX));
+    for outcome in sent {
+        assert!(is_locked(&outcome.await.unwrap()));
+    }
     assert!(locks.request(with_info("b", SESSION, 4096)).await.is_err());
     node.stop().await;
 }
