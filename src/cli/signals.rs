@@ -71,7 +71,7 @@ impl Signals {
         Ok(Self {
             interrupt: catch(SignalKind::interrupt())?,
             terminate: catch(SignalKind::terminate())?,
-            hangup: match ignores_hangup() {
+            hangup: match is_ignored(Signal::SIGHUP) {
                 true => None,
                 false => Some(catch(SignalKind::hangup())?),
             },
@@ -136,6 +136,10 @@ pub fn unblock_all() {
 /// # Errors
 /// As [`Signals::catch`].
 pub fn survive_size_limit() -> Result<(), Failure> {
+    // With a handler, a child process would no longer ignore it.
+    if is_ignored(Signal::SIGXFSZ) {
+        return Ok(());
+    }
     // tokio never removes a handler.
     catch(SignalKind::from_raw(Signal::SIGXFSZ as i32)).map(drop)
 }
@@ -158,14 +162,14 @@ pub fn has_terminal() -> bool {
     std::io::stdin().is_terminal() || std::io::stderr().is_terminal()
 }
 
-/// Whether this process was started with `nohup` or the like. True if the system does not say: without a handler, the
-/// signal does what it always does.
-fn ignores_hangup() -> bool {
+/// Whether this process was started with `signal` ignored, as `nohup` does with SIGHUP. True if the system does not
+/// say: without a handler, the signal does what it always does.
+fn is_ignored(signal: Signal) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    // SIGHUP is the first signal.
-    ignored.is_none_or(|mask| mask & 1 == 1)
+    // Signal 1 has the lowest bit.
+    ignored.is_none_or(|mask| (mask >> (signal as i32 - 1)) & 1 == 1)
 }
 
 #[cfg(test)]

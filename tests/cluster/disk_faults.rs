@@ -8,7 +8,7 @@ use kapu::types::NodeId;
 use crate::harness::Cluster;
 use crate::ledger::Ledger;
 use crate::load::Load;
-use crate::process::{limited, run, small_disk, until};
+use crate::process::{limited, run, until};
 
 /// Enough to start, but not enough for the load.
 const DISK_BLOCKS: u32 = 1024;
@@ -75,12 +75,20 @@ async fn a_size_limit_in_the_middle_of_a_sector_damages_nothing() {
 }
 
 /// Symptom: its first message ended `kapu lock`, because the file for its errors had reached the limit.
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_command_runs_although_kapu_cannot_write_its_warning() {
     let (cluster, folder) = (Cluster::start(1).await, tempfile::tempdir().unwrap());
     let lock = cluster.at(&["lock", "a", "--lock-delay=1s", "--grace=2s", "--", "sh", "-c", "exit 7"]);
-    let limits = format!("exec 2>{}/errors; {}", folder.path().display(), small_disk(0));
+    let limits = format!("exec 2>{}/errors; ulimit -f 0", folder.path().display());
     assert_eq!(run(&mut limited(&lock, &limits)).await.status.code(), Some(7));
+}
+
+#[tokio::test]
+async fn a_command_still_ignores_the_signal_of_the_size_limit() {
+    let cluster = Cluster::start(1).await;
+    let lock = cluster.at(&["lock", "a", "--", "sh", "-c", "kill -XFSZ $$; exit 7"]);
+    assert_eq!(run(&mut limited(&lock, "trap '' XFSZ")).await.status.code(), Some(7));
 }
 
 #[cfg(target_os = "linux")]
