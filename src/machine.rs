@@ -252,14 +252,20 @@ pub trait StateMachine: Send {
     fn bytes(&self) -> usize {
         0
     }
-    /// Called by the leader before `command` enters the log after those in `earlier`, which are not applied yet.
-    /// Returns what to reserve for the command, or the reason to refuse it. `bytes_left` is the free memory for all
-    /// partitions of this node. The result may depend on settings of this node, but the result of `apply` may not.
-    /// Commands that only release or extend something should be accepted.
+    /// Called by the leader before `command` enters the log at log time `now`, after those in `earlier`, which are not
+    /// applied yet. Returns what to reserve for the command, or the reason to refuse it. `bytes_left` is the free memory
+    /// for all partitions of this node. The result may depend on settings of this node, but the result of `apply` may
+    /// not. Commands that only release or extend something should be accepted.
     ///
     /// # Errors
     /// [`Full`] if a limit is reached. The command has no effect then.
-    fn admit(&self, _command: &[u8], _earlier: &VecDeque<Bytes>, _bytes_left: usize) -> Result<Growth, Full> {
+    fn admit(
+        &self,
+        _now: LogTime,
+        _command: &[u8],
+        _earlier: &VecDeque<Bytes>,
+        _bytes_left: usize,
+    ) -> Result<Growth, Full> {
         Ok(Growth::default())
     }
     /// The answer to `command` if it changes nothing, at log time `now`, which may be later than that of the last

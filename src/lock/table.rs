@@ -14,7 +14,7 @@ mod sessions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::{mem, vec};
 
-use super::command::{Acquire, Command};
+use super::command::{Acquire, Command, HoldId};
 use super::event::{Event, EventKind};
 use super::holds::{self, Change, Hold, Holds, Slot, free_slot};
 use super::outcome::Outcome;
@@ -248,50 +248,43 @@ impl Table {
         self.holds.bytes() + self.waiters.bytes()
     }
 
-    /// The number of bytes that `command` may add to the table. `None` if it adds nothing.
-    ///
-    /// Any lock may be free by the time the command is applied. So a request counts also if its lock is busy now, and a
-    /// repetition counts with its longer information.
+    /// The memory of a new hold or a new place in the line for `wanted`, in bytes.
     #[must_use]
-    pub fn growth(&self, command: &Command) -> Option<usize> {
-        if let Command::SetInfo {
-            resource,
-            fencing_token,
-            info,
-            ..
-        } = command
-        {
-            let mut holds = self.holds.of(resource.as_str()).iter();
-            let hold = holds.find(|hold| hold.fencing_token == *fencing_token)?;
-            return longer_by(info, &hold.info);
-        }
-        let Command::Lock(wanted) = command else {
-            return None;
-        };
+    pub fn cost(&self, wanted: &Acquire) -> usize {
         let (resource, owner, info) = (&wanted.resource, &wanted.owner, &wanted.info);
-        if let Some(old) = self.earlier_info(wanted) {
-            return longer_by(info, old);
-        }
         match wanted.waits && self.room(self.holds.of(resource.as_str()), wanted).is_none() {
-            true => Some(waiters::cost(resource, owner, info)),
-            false => Some(holds::cost(resource, owner, info)),
+            true => waiters::cost(resource, owner, info),
+            false => holds::cost(resource, owner, info),
         }
     }
 
-    /// Whether `wanted` has a hold or a place in the line already.
+    /// The information of the hold with this token.
     #[must_use]
-    pub fn is_repetition(&self, wanted: &Acquire) -> bool {
-        self.earlier_info(wanted).is_some()
+    pub fn info_of(&self, resource: &Resource, fencing_token: FencingToken) -> Option<&Info> {
+        let mut holds = self.holds.of(resource.as_str()).iter();
+        Some(&holds.find(|hold| hold.fencing_token == fencing_token)?.info)
     }
 
-    /// The information of the hold or the place that `wanted` has already.
-    fn earlier_info(&self, wanted: &Acquire) -> Option<&Info> {
-        let (resource, owner, acquisition) = (&wanted.resource, &wanted.owner, wanted.acquisition);
-        let mut holds = self.holds.of(resource.as_str()).iter();
-        let of_waiter = || Some(&self.waiters.get(self.waiters.find(resource, owner, acquisition)?)?.info);
-        self.session_info(wanted)
-            .or_else(|| Some(&holds.find(|hold| hold.is_of(owner, acquisition))?.info))
-            .or_else(of_waiter)
+    /// The information of the hold or the place that `wanted` has at log time `now`, which may be ahead of the log.
+    /// `None` if the request is not a repetition.
+    #[must_use]
+    pub fn earlier_info(&self, now: LogTime, wanted: &Acquire) -> Option<&Info> {
+        let (resource, owner) = (&wanted.resource, &wanted.owner);
+        // All acquisitions of a session share one hold or place.
+        let is_session = owner.session().is_some();
+        let is_own = |hold: &&Hold| match is_session {
+            true => hold.is_meant(owner, HoldId::Any),
+            false => hold.is_of(owner, wanted.acquisition),
+        };
+        if let Some(hold) = self.holds.of(resource.as_str()).iter().find(is_own) {
+            return (now < hold.lease_end).then_some(&hold.info);
+        }
+        let turn = match is_session {
+            true => self.waiters.find_meant(resource, owner, HoldId::Any),
+            false => self.waiters.find(resource, owner, wanted.acquisition),
+        };
+        let waiter = self.waiters.get(turn?)?;
+        (now < waiter.lease_end).then_some(&waiter.info)
     }
 
     /// Starts to record the owners that begin or end to hold or to wait, for [`Table::take_owner_changes`].
@@ -456,12 +449,4 @@ impl Table {
         let first = self.next_deadline();
         assert!(first.is_none_or(|end| end >= self.now), "an ended lease is still held");
     }
-}
-
-/// By how many bytes `new` is longer than `old`, if it is.
-fn longer_by(new: &Info, old: &Info) -> Option<usize> {
-    new.as_str()
-        .len()
-        .checked_sub(old.as_str().len())
-        .filter(|bytes| *bytes > 0)
 }

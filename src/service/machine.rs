@@ -17,7 +17,7 @@ use crate::lock::succession::tokens_skipped;
 use crate::lock::{Acquire, Command, Succession, Table};
 use crate::machine::{Answer, AppliedAs, Growth, Outbox, Recovery, RestoreError, Row, StateMachine, Ticket};
 use crate::trace::{Side, Span, Trace};
-use crate::types::{FeatureLevel, FencingToken, Full, LogTime, PartitionId};
+use crate::types::{FeatureLevel, FencingToken, Full, Info, LogTime, PartitionId};
 use crate::wire::lock::{self, Logged};
 
 /// If at least this much memory is free, the leader need not decode a command to check the memory: one command always
@@ -135,10 +135,28 @@ impl LockMachine {
 }
 
 /// Whether the information in a repeated request is ignored. It is stored if the owner is a session, or if a command in
-/// `earlier` ends the old hold.
+/// `earlier` may end the old hold.
 fn keeps_old_info(wanted: &Acquire, earlier: &VecDeque<Bytes>) -> bool {
-    let releases = |earlier: &Bytes| lock::releases(earlier, wanted.resource.as_str());
-    wanted.owner.session().is_none() && !earlier.iter().any(releases)
+    let ends_hold = |command| match command {
+        Command::Unlock { resource, .. }
+        | Command::Leave { resource, .. }
+        | Command::ForceRelease { resource, .. }
+        | Command::Extend {
+            resource,
+            is_final: true,
+            ..
+        } => resource == wanted.resource,
+        _ => false,
+    };
+    let related = earlier
+        .iter()
+        .filter(|other| lock::may_affect(other, wanted.resource.as_str(), &wanted.owner));
+    wanted.owner.session().is_none() && !related.filter_map(|other| decode(other)).any(ends_hold)
+}
+
+/// By how many bytes `new` is longer than `old`; zero if it is not.
+fn longer_by(new: &Info, old: &Info) -> usize {
+    new.as_str().len().saturating_sub(old.as_str().len())
 }
 
 /// A command of a client that this node has encoded; `None` if it is a succession.
@@ -233,36 +251,54 @@ impl StateMachine for LockMachine {
 
     /// Refuses only commands that may add a hold, a waiter or information. Holders and waiters can always repeat their
     /// requests, extend and unlock.
-    fn admit(&self, command: &[u8], earlier: &VecDeque<Bytes>, bytes_left: usize) -> Result<Growth, Full> {
+    fn admit(
+        &self,
+        now: LogTime,
+        command: &[u8],
+        earlier: &VecDeque<Bytes>,
+        bytes_left: usize,
+    ) -> Result<Growth, Full> {
         let is_line_full = self.joins_full_line(command, earlier);
         let may_need_reservation = self.limits.owners.is_some() || lock::is_lock_request_of_session(command);
         if !is_line_full && !may_need_reservation && bytes_left > ROOM_AMPLE_BYTES {
             return Ok((limits::WAITER_COST_BYTES + 2 * command.len()).into());
         }
-        let command = decode(command);
-        let Some((command, bytes)) =
-            command.and_then(|command| self.table.growth(&command).map(|bytes| (command, bytes)))
-        else {
-            return Ok(Growth::default());
+        // Earlier commands may end any hold, or shorten its information, and others can then take that memory. So a
+        // command reserves all that it may store, also if it needs less free memory to be accepted.
+        let take_memory = |bytes: usize, needed| match needed <= bytes_left {
+            true => Ok(Growth::from(bytes)),
+            false => Err(Full::Node(self.limits.bytes_max as u64)),
         };
-        let new_request = match &command {
-            Command::Lock(wanted) if !self.table.is_repetition(wanted) => Some(wanted),
-            Command::Lock(wanted) if keeps_old_info(wanted, earlier) => return Ok(Growth::default()),
-            _ => None,
-        };
-        if is_line_full && new_request.is_some() {
-            return Err(Full::Line(self.limits.waiters_max.get() as u64));
+        match decode(command) {
+            Some(Command::Lock(wanted)) => {
+                let bytes = self.table.cost(&wanted);
+                if let Some(old) = self.table.earlier_info(now, &wanted) {
+                    return match take_memory(bytes, longer_by(&wanted.info, old)) {
+                        Err(_) if keeps_old_info(&wanted, earlier) => Ok(Growth::default()),
+                        result => result,
+                    };
+                }
+                if is_line_full {
+                    return Err(Full::Line(self.limits.waiters_max.get() as u64));
+                }
+                let mut growth = take_memory(bytes, bytes)?;
+                if let Some(reservation) = self.reserve(&wanted)? {
+                    growth.reserved.push(Box::new(reservation));
+                }
+                Ok(growth)
+            }
+            Some(Command::SetInfo {
+                resource,
+                fencing_token,
+                info,
+                ..
+            }) => {
+                // An earlier command may still create the hold.
+                let (old, bytes) = (self.table.info_of(&resource, fencing_token), info.as_str().len());
+                take_memory(bytes, old.map_or(bytes, |old| longer_by(&info, old)))
+            }
+            _ => Ok(Growth::default()),
         }
-        if bytes > bytes_left {
-            return Err(Full::Node(self.limits.bytes_max as u64));
-        }
-        let mut growth = Growth::from(bytes);
-        if let Some(wanted) = new_request
-            && let Some(reservation) = self.reserve(wanted)?
-        {
-            growth.reserved.push(Box::new(reservation));
-        }
-        Ok(growth)
     }
 
     /// Requests for a lock that has no room for them.
@@ -347,25 +383,4 @@ impl StateMachine for LockMachine {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-    use crate::types::ClusterId;
-
-    /// Symptom: an older node joined a recovered cluster of its own level, and ended at the first entry.
-    #[test]
-    fn a_recovery_keeps_to_the_feature_level() {
-        let machine = crate::service::machines(FencingToken(1))(PartitionId(0));
-        for level in [FeatureLevel::LOWEST, FeatureLevel::SUCCESSORS] {
-            let recovery = Recovery {
-                cluster: ClusterId(1),
-                pause: Duration::ZERO,
-                wall_ms: 0,
-                ends_pause: false,
-                level,
-            };
-            assert_eq!(lock::level_of(&machine.succession(&recovery).unwrap()), level);
-        }
-    }
-}
+mod tests;

@@ -189,14 +189,10 @@ fn fields_of(command: &[u8]) -> Fields<'_> {
 /// The name of the lock, if this is an encoded request for a lock, and whether it waits. Does not decode the rest.
 #[must_use]
 pub fn wanted(command: &[u8]) -> Option<(&str, bool)> {
-    let mut fields = fields_of(command);
-    let kind = fields.read().ok()??.varint().ok()?;
-    if ![TRY_LOCK, LOCK].contains(&kind) {
-        return None;
+    match first_fields(command)? {
+        (kind @ (TRY_LOCK | LOCK), Some(name), _) => Some((str::from_utf8(name).ok()?, kind == LOCK)),
+        _ => None,
     }
-    let resource = fields.read().ok()??;
-    let name = resource.text().ok().filter(|_| resource.number == 2)?;
-    Some((name, kind == LOCK))
 }
 
 /// Whether this is an encoded request for a lock, and its owner is a session. Does not decode the rest.
@@ -206,12 +202,6 @@ pub fn is_lock_request_of_session(command: &[u8]) -> bool {
         Some((TRY_LOCK | LOCK, _, Some(owner))) => owner.starts_with(SESSION_PREFIX.as_bytes()),
         _ => false,
     }
-}
-
-/// Whether the encoded `command` gives up a hold or a place of the lock `name`. Does not decode the rest.
-#[must_use]
-pub fn releases(command: &[u8], name: &str) -> bool {
-    matches!(first_fields(command), Some((UNLOCK | FORCE_RELEASE | LEAVE, Some(other), _)) if other == name.as_bytes())
 }
 
 /// The kind of an encoded command, and its next two fields. In a request for a lock, these are its name and its owner.

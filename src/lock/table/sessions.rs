@@ -15,7 +15,7 @@ use crate::lock::command::{Acquire, HoldId};
 use crate::lock::event::EventKind;
 use crate::lock::holds::Hold;
 use crate::lock::waiters::{Turn, Waiter};
-use crate::types::{AcquisitionId, Info, LogTime, Permits, Resource};
+use crate::types::{AcquisitionId, LogTime, Permits, Resource};
 
 impl Table {
     /// Whether any session has a hold or a waiter.
@@ -64,22 +64,6 @@ impl Table {
             ttl_ms: self.now.until(lease_end),
             ..wanted.clone()
         })
-    }
-
-    /// The information of the hold or the place that the owner of `wanted` already has, if that is a session.
-    pub(super) fn session_info(&self, wanted: &Acquire) -> Option<&Info> {
-        let (resource, owner) = (&wanted.resource, &wanted.owner);
-        owner.session()?;
-        let mut holds = self.holds.of(resource.as_str()).iter();
-        match holds.find(|hold| hold.is_meant(owner, HoldId::Any)) {
-            Some(hold) => Some(&hold.info),
-            None => Some(
-                &self
-                    .waiters
-                    .get(self.waiters.find_meant(resource, owner, HoldId::Any)?)?
-                    .info,
-            ),
-        }
     }
 
     /// Gives the new lease of a lock to its holds and waiters, if it is a session.

@@ -86,15 +86,15 @@ impl Core {
     /// Reserves what `command` needs, or returns the reason why the leader refuses it. A command can only be refused
     /// here: after it is in the log, it may take effect.
     fn admit(&mut self, command: &[u8], reply: &Reply, now: Now) -> Result<Growth, PartitionError> {
-        if self.clock.is_none() {
+        let Some(log_time) = self.clock.as_mut().map(|clock| clock.stamp(now.monotonic)) else {
             return Ok(Growth::default());
-        }
+        };
         if reply.deadline() <= now.monotonic {
             return Err(PartitionError::Expired);
         }
         let growth = self
             .machine
-            .admit(command, self.pending.commands(), self.share.left())?;
+            .admit(log_time, command, self.pending.commands(), self.share.left())?;
         self.share.grow(growth.bytes);
         Ok(growth)
     }

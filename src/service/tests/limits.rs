@@ -403,6 +403,7 @@ async fn a_repetition_with_longer_information_is_not_a_further_lock() {
     for outcome in sent {
         assert!(is_locked(&outcome.await.unwrap()));
     }
-    assert!(locks.request(with_info("b", SESSION, 4096)).await.is_err());
+    let full = Full::Node((LOCKS_MAX * LOCK_BYTES) as u64);
+    assert_eq!(locks.request(with_info("b", SESSION, 4096)).await, Err(full.into()));
     node.stop().await;
 }
