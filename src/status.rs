@@ -129,6 +129,12 @@ impl NodeStatus {
         Some(self.waits_for.as_str()).filter(|text| !text.is_empty())
     }
 
+    /// The memory of the locks in all replicas of this node, in bytes.
+    #[must_use]
+    pub fn state_bytes(&self) -> u64 {
+        self.partitions.iter().map(|replica| replica.state_bytes).sum()
+    }
+
     /// For how many seconds some partition of this node still grants nothing.
     #[must_use]
     pub fn pause_seconds(&self) -> u64 {

@@ -134,8 +134,7 @@ pub fn memory_limits(view: &ClusterView) -> Option<String> {
 /// Names the nodes that have reached their memory limit, or nearly.
 pub fn full_nodes(view: &ClusterView) -> Option<String> {
     let is_full = |status: &&NodeStatus| {
-        let bytes: u64 = status.partitions.iter().map(|replica| replica.state_bytes).sum();
-        status.state_bytes_max > 0 && bytes > status.state_bytes_max / 100 * NEARLY_FULL_PERCENT
+        status.state_bytes_max > 0 && status.state_bytes() > status.state_bytes_max / 100 * NEARLY_FULL_PERCENT
     };
     let full = Vec::from_iter(view.statuses().filter(is_full).map(|status| status.node_id));
     (!full.is_empty()).then(|| {

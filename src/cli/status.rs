@@ -346,10 +346,7 @@ impl NodeRow {
             error: error.cloned(),
             waits_for: status.trouble().map(str::to_owned),
             disk_is_slow: status.disk_is_slow,
-            state_bytes: view.state.as_ref().ok().map(|status| {
-                let bytes = status.partitions.iter().map(|partition| partition.state_bytes);
-                bytes.sum()
-            }),
+            state_bytes: view.state.as_ref().ok().map(|status| status.state_bytes()),
             version: view.state.as_ref().ok().map(|status| status.version.clone()),
             log_engine: status.log_engine.clone(),
             state_bytes_max: view.state.as_ref().ok().map(|status| status.state_bytes_max),

@@ -147,7 +147,6 @@ impl Exporter {
             "Time until locks are granted again, after a recovery or a restore",
             gauge(status.pause_seconds()),
         );
-        let bytes: u64 = status.partitions.iter().map(|replica| replica.state_bytes).sum();
         out.register(
             "kapu_led_partitions",
             "Partitions that this node leads",
@@ -186,7 +185,7 @@ impl Exporter {
         out.register(
             "kapu_state_bytes",
             "Memory of the holds and waiters of all replicas",
-            gauge(bytes),
+            gauge(status.state_bytes()),
         );
         out.register(
             "kapu_state_max_bytes",
