@@ -34,6 +34,7 @@ pub mod settings;
 pub mod signals;
 pub mod status;
 pub mod stderr;
+mod tips;
 mod variables;
 pub mod view;
 pub mod warnings;
@@ -310,7 +311,7 @@ owner first, if you can.")]
 pub fn main() -> ExitCode {
     fail_stop::print_panics();
     signals::unblock_all();
-    let cli = match Cli::try_parse() {
+    let cli = match Cli::try_parse().map_err(tips::add) {
         Ok(cli) => cli,
         Err(error) => {
             // An error means that stdout is closed; this is ignored.

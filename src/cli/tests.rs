@@ -6,7 +6,7 @@ use super::*;
 use crate::limits;
 
 fn parse(line: &str) -> Result<Cli, clap::Error> {
-    Cli::try_parse_from(line.split(' '))
+    Cli::try_parse_from(line.split(' ')).map_err(tips::add)
 }
 
 fn refused(line: &str) -> String {
@@ -45,6 +45,23 @@ fn everything_after_the_dashes_belongs_to_the_command() {
         line.contains(r#"command: ["kapu", "lock", "demo", "--ttl", "3s", "--", "sh", "-c", "x", "--output", "json"]"#),
         "{line}"
     );
+}
+
+/// Symptom: the tip for `-n` was to write `-- -n`, which would run it as the command.
+#[test]
+fn a_mistake_around_the_dashes_gets_a_tip() {
+    for (line, tip) in [
+        ("kapu lock a true", "put `--` before the command"),
+        ("kapu lock a ls -l", "put `--` before the command"),
+        ("kapu elect a ls -l", "put `--` before the command"),
+        ("kapu lock -n a -- true", "for `flock -n`, use `--wait 0s`"),
+        ("kapu lock a --wiat 1s -- true", "a similar argument exists: '--wait'"),
+        ("kapu get -a", "use '-- -a'"),
+    ] {
+        let message = refused(line);
+        assert!(message.contains(tip), "{line}: {message}");
+        assert!(!message.contains("'-- -n'"), "{line}: {message}");
+    }
 }
 
 #[test]
