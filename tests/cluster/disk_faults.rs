@@ -26,12 +26,17 @@ async fn a_node_on_a_full_disk_stops_with_code_74_and_nothing_acknowledged_is_lo
     cluster.start_with_small_disk(node, DISK_BLOCKS);
     cluster.ready().await;
 
+    load_until_stop_and_restart(&mut cluster, node, "File too large").await;
+}
+
+/// The only node must stop under load with `reason` in its last message, and have all locks after its next start.
+async fn load_until_stop_and_restart(cluster: &mut Cluster, node: NodeId, reason: &str) {
     let ledger = Ledger::default();
     let load = Load::start(&cluster.client().await.with_timeout(GIVE_UP), &ledger, WORKERS);
     assert_eq!(cluster.exit(node).await, Some(74), "{}", cluster.log(node));
     load.stop().await;
     let last = cluster.log(node).lines().last().unwrap_or_default().to_owned();
-    assert!(last.starts_with("kapu: ") && last.contains("File too large"), "{last}");
+    assert!(last.starts_with("kapu: ") && last.contains(reason), "{last}");
 
     cluster.start_node(node);
     cluster.ready().await;
@@ -63,15 +68,7 @@ async fn a_size_limit_in_the_middle_of_a_sector_damages_nothing() {
     let (mut cluster, node) = (Cluster::start(1).await, NodeId(1));
     // The log file is already larger than this.
     limit_file_size(&cluster, node, 100_000);
-    let ledger = Ledger::default();
-    let load = Load::start(&cluster.client().await.with_timeout(GIVE_UP), &ledger, WORKERS);
-    assert_eq!(cluster.exit(node).await, Some(74), "{}", cluster.log(node));
-    load.stop().await;
-    assert!(cluster.log(node).contains("ulimit -f"), "{}", cluster.log(node));
-
-    cluster.start_node(node);
-    cluster.ready().await;
-    ledger.check(&cluster.client().await).await;
+    load_until_stop_and_restart(&mut cluster, node, "ulimit -f").await;
 }
 
 /// Symptom: its first message ended `kapu lock`, because the file for its errors had reached the limit.
