@@ -33,7 +33,7 @@ const TTL_MS: u64 = 30;
 struct Watcher {
     common: Arc<Common>,
     caller: Arc<dyn Caller>,
-    owner: Owner,
+    number: u64,
     rng: StdRng,
 }
 
@@ -61,11 +61,10 @@ impl Watcher {
         let machine = setting.machines.create(number, spawn);
         let caller = common.recorder.recording(number, machine.caller);
         let rng = kapu::env::rng(setting.seed, &format!("watcher {number}"));
-        let owner = Owner::new(format!("watcher {number}").as_bytes()).expect("it is short");
         Self {
             common,
             caller,
-            owner,
+            number,
             rng,
         }
     }
@@ -75,9 +74,13 @@ impl Watcher {
         let resource =
             Resource::new(&load.name(HOT_PERCENT, &mut self.rng)).expect("the names of a load are resources");
         let acquisition = AcquisitionId(self.rng.random_range(1..=u64::MAX));
+        // Always a new owner. A request of the same owner that is still in the log of a deposed leader would make that
+        // leader send all further ones through its log, too.
+        let owner = format!("watcher {}/{:x}", self.number, acquisition.0);
+        let owner = Owner::new(owner.as_bytes()).expect("it is short");
         let answer = match self.rng.random_range(0..100) < TRY_PERCENT {
             true => {
-                let wanted = Acquire::new(resource.clone(), self.owner.clone(), TTL_MS, acquisition);
+                let wanted = Acquire::new(resource.clone(), owner.clone(), TTL_MS, acquisition);
                 self.send(endpoint, wanted.into()).await
             }
             false => {
@@ -91,7 +94,7 @@ impl Watcher {
         if matches!(answer, Ok(Outcome::Locked { .. })) {
             let unlock = Command::Unlock {
                 resource,
-                owner: self.owner.clone(),
+                owner,
                 hold: HoldId::Acquisition(acquisition),
             };
             // Without a reply, the lock ends with its lease.
