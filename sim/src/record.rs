@@ -38,6 +38,8 @@ struct State {
     voters: BTreeMap<u32, (u64, Voters)>,
     /// The replicas that have deleted their state.
     vacated: BTreeSet<(u64, u32)>,
+    /// By replica: how often it has asked for rows of a snapshot after the first ones.
+    further_rows_requests: BTreeMap<(u64, u32), u64>,
 }
 
 /// Counts of observations.
@@ -116,6 +118,13 @@ impl Recorder {
             .unwrap_or_default()
     }
 
+    /// How often a replica has asked for rows of a snapshot after the first ones.
+    #[must_use]
+    pub fn further_rows_requests(&self, node: u64, partition: u32) -> u64 {
+        let requests = &self.lock().further_rows_requests;
+        requests.get(&(node, partition)).copied().unwrap_or_default()
+    }
+
     /// The digest of a replica's state when it had applied exactly `index`, if that was observed.
     #[must_use]
     pub fn digest(&self, node: u64, partition: u32, index: u64) -> Option<u64> {
@@ -167,6 +176,9 @@ impl Recorder {
                 state.note_claim(node, boot, claim);
             }
             state.seen.partition_messages += u64::from(!matches!(message.body, Body::NodeHeartbeat(_)));
+            if matches!(&message.body, Body::SnapshotRequest { after, .. } if !after.is_empty()) {
+                *state.further_rows_requests.entry((node, partition.0)).or_default() += 1;
+            }
             if let Body::PreVote { .. } = message.body {
                 let (term, syncs) = (message.term.0, disk.done().syncs);
                 state.observations.push(Observation {

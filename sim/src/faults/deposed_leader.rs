@@ -189,6 +189,14 @@ pub(super) fn leader(cluster: &Cluster, partition: u32) -> Option<Leadership> {
     Some((node, term))
 }
 
+/// The leader of the partition, and one of its followers.
+pub(super) fn leader_and_follower(cluster: &Cluster, partition: u32) -> Option<(u64, u64)> {
+    let (leader, _) = leader(cluster, partition)?;
+    let status = cluster.status(leader)?;
+    let follower = status.partitions.get(partition as usize)?.followers.first()?;
+    Some((leader, follower.node.0))
+}
+
 /// Changes the additional duration of all syncs.
 fn for_all_disks(cluster: &Cluster, slow_by: impl Fn(Duration) -> Duration) {
     for node in cluster.nodes() {

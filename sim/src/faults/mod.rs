@@ -12,6 +12,7 @@ mod registry;
 pub mod schedule;
 
 mod backup;
+mod broken_snapshot;
 mod clock;
 mod crash;
 mod delay;
@@ -108,4 +109,5 @@ faults! {
     "long_tail" LongTail in long_tail: Once,
     "remove_with_hung_disks" RemoveWithHungDisks in leave: Once,
     "stall_reads" StallReads in stall_reads: Once,
+    "broken_snapshot" BrokenSnapshot in broken_snapshot: Once,
 }

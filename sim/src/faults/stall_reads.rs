@@ -8,7 +8,7 @@ use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
 use super::Inject;
-use super::deposed_leader::{ELECTION_MAX, leader};
+use super::deposed_leader::{ELECTION_MAX, leader, leader_and_follower};
 use super::noops::append_noops;
 use super::schedule::Random;
 use crate::cluster::{Cluster, wait_until};
@@ -36,14 +36,6 @@ impl StallReads {
             for_ms: random.rng.random_range(2_000..=12_000),
         }
     }
-
-    /// The leader, and one of its followers.
-    fn leader_and_follower(&self, cluster: &Cluster) -> Option<(u64, u64)> {
-        let (leader, _) = leader(cluster, self.partition)?;
-        let status = cluster.status(leader)?;
-        let follower = status.partitions.get(self.partition as usize)?.followers.first()?;
-        Some((leader, follower.node.0))
-    }
 }
 
 /// Blocks the reads of the chosen nodes, and lets the others read.
@@ -61,7 +53,7 @@ impl Inject for StallReads {
 
     async fn inject(&self, injector: &Injector) {
         let cluster = &injector.cluster;
-        let Some((old, follower)) = self.leader_and_follower(cluster) else {
+        let Some((old, follower)) = leader_and_follower(cluster, self.partition) else {
             return cluster.skip_fault();
         };
         // Any node may become the next leader.

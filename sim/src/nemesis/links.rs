@@ -68,9 +68,14 @@ impl Injector {
 
     /// Delays datagrams on these links for a while.
     pub async fn delay(&self, ways: Vec<Way>, by: Duration, span: Duration) {
+        self.delay_during(ways, by, true_sleep(span)).await;
+    }
+
+    /// Delays datagrams on these links until `work` is done.
+    pub async fn delay_during(&self, ways: Vec<Way>, by: Duration, work: impl Future<Output = ()>) {
         let links = self.cluster.links();
         ways.iter().for_each(|(from, to)| links.delay(*from, *to, by));
-        true_sleep(span).await;
+        work.await;
         ways.iter().for_each(|(from, to)| links.undelay(*from, *to, by));
     }
 }
