@@ -134,24 +134,28 @@ impl LockMachine {
     }
 }
 
-/// Whether the information in a repeated request is ignored. It is stored if the owner is a session, or if a command in
-/// `earlier` may end the old hold.
-fn keeps_old_info(wanted: &Acquire, earlier: &VecDeque<Bytes>) -> bool {
-    let ends_hold = |command| match command {
-        Command::Unlock { resource, .. }
-        | Command::Leave { resource, .. }
-        | Command::ForceRelease { resource, .. }
+/// Whether a command in `earlier` may end the hold or the place that `wanted` repeats, or its session.
+fn may_end(wanted: &Acquire, earlier: &VecDeque<Bytes>) -> bool {
+    let (name, session) = (wanted.resource.as_str(), wanted.owner.session());
+    let ends = |command| match command {
+        Command::ForceRelease { resource, .. } => resource == wanted.resource || session == Some(resource.as_str()),
+        Command::Unlock { resource, owner, .. }
+        | Command::Leave { resource, owner, .. }
         | Command::Extend {
             resource,
+            owner,
             is_final: true,
             ..
-        } => resource == wanted.resource,
+        } => (resource == wanted.resource && owner == wanted.owner) || session == Some(resource.as_str()),
         _ => false,
     };
-    let related = earlier
-        .iter()
-        .filter(|other| lock::may_affect(other, wanted.resource.as_str(), &wanted.owner));
-    wanted.owner.session().is_none() && !related.filter_map(|other| decode(other)).any(ends_hold)
+    // Most commands need not be decoded.
+    let is_related = |other: &&Bytes| {
+        let affects = |name| lock::may_affect(other, name, &wanted.owner);
+        affects(name) || session.is_some_and(affects)
+    };
+    let related = earlier.iter().filter(is_related);
+    related.filter_map(|other| decode(other)).any(ends)
 }
 
 /// By how many bytes `new` is longer than `old`; zero if it is not.
@@ -249,8 +253,8 @@ impl StateMachine for LockMachine {
         self.table.bytes()
     }
 
-    /// Refuses only commands that may add a hold, a waiter or information. Holders and waiters can always repeat their
-    /// requests, extend and unlock.
+    /// Refuses only commands that may add a hold, a waiter or information. Holders and waiters can always extend and
+    /// unlock. They can repeat their requests as long as they keep their hold or their place.
     fn admit(
         &self,
         now: LogTime,
@@ -273,10 +277,13 @@ impl StateMachine for LockMachine {
             Some(Command::Lock(wanted)) => {
                 let bytes = self.table.cost(&wanted);
                 if let Some(old) = self.table.earlier_info(now, &wanted) {
-                    return match take_memory(bytes, longer_by(&wanted.info, old)) {
-                        Err(_) if keeps_old_info(&wanted, earlier) => Ok(Growth::default()),
-                        result => result,
+                    let needed = match wanted.owner.session() {
+                        _ if bytes <= bytes_left || may_end(&wanted, earlier) => bytes,
+                        Some(_) => longer_by(&wanted.info, old),
+                        // Only a session stores the information of a repetition.
+                        None => 0,
                     };
+                    return take_memory(bytes, needed);
                 }
                 if is_line_full {
                     return Err(Full::Line(self.limits.waiters_max.get() as u64));
@@ -293,9 +300,13 @@ impl StateMachine for LockMachine {
                 info,
                 ..
             }) => {
-                // An earlier command may still create the hold.
-                let (old, bytes) = (self.table.info_of(&resource, fencing_token), info.as_str().len());
-                take_memory(bytes, old.map_or(bytes, |old| longer_by(&info, old)))
+                let bytes = info.as_str().len();
+                match self.table.info_of(&resource, fencing_token) {
+                    Some(old) => take_memory(bytes, longer_by(&info, old)),
+                    // The token may be granted before the command is applied.
+                    None if fencing_token > self.table.last_token() => take_memory(bytes, bytes),
+                    None => Ok(Growth::default()),
+                }
             }
             _ => Ok(Growth::default()),
         }

@@ -45,20 +45,37 @@ fn a_request_at_the_end_of_its_lease_is_a_new_one() {
     assert!(matches!(refusal(LEASE_END), Some(Full::Node(_))));
 }
 
+/// Symptom: a hold with a lock delay stayed after its end, and the repetition got another one, round after round.
 #[test]
-fn longer_information_needs_memory_after_an_extend_that_may_shorten_the_lease() {
-    let machine = machine_with_one_hold();
-    for is_final in [false, true] {
-        let (resource, owner) = name_and_owner();
-        let earlier = [lock::encode_command(&Command::Extend {
-            resource,
-            owner,
-            ttl_ms: 1,
-            hold: HoldId::Any,
-            is_final,
-        })];
-        let growth = machine.admit(LogTime(0), &request(4096), &earlier.into(), 0);
-        assert_eq!(growth.is_err(), is_final);
+fn a_repetition_needs_free_memory_if_its_hold_may_end_first() {
+    const SESSION: &str = ".session/0/s";
+    let named = |name: &str, owner: &str| (Resource::new(name).unwrap(), Owner::new(owner.as_bytes()).unwrap());
+    let take = |(name, owner)| lock::encode_command(&Command::Lock(Acquire::new(name, owner, 9, AcquisitionId(1))));
+    let hold = HoldId::Any;
+    let unlock = |(resource, owner)| Command::Unlock { resource, owner, hold };
+    let extend = |(resource, owner), is_final| Command::Extend {
+        resource,
+        owner,
+        ttl_ms: 1,
+        hold,
+        is_final,
+    };
+    let mut machine = crate::service::machines(FencingToken(1))(PartitionId(0));
+    for request in [named(SESSION, "admin"), named("x", SESSION)].map(take) {
+        machine.apply(LogTime(0), Ticket::default(), &request, &mut Outbox::discarding());
+    }
+    for (earlier, ends_hold) in [
+        (unlock(named("x", SESSION)), true),
+        (unlock(named(SESSION, "admin")), true),
+        (extend(named("x", SESSION), true), true),
+        (extend(named(SESSION, "admin"), true), true),
+        (extend(named(SESSION, "admin"), false), false),
+        (unlock(named("x", "bobby")), false),
+        (unlock(named("y", SESSION)), false),
+    ] {
+        let pending = [lock::encode_command(&earlier)].into();
+        let growth = machine.admit(LogTime(0), &take(named("x", SESSION)), &pending, 0);
+        assert_eq!(growth.is_err(), ends_hold, "{earlier:?}");
     }
 }
 
@@ -77,6 +94,9 @@ fn new_information_reserves_all_its_bytes() {
     machine.apply(LogTime(0), Ticket::default(), &request(5), &mut Outbox::discarding());
     let growth = machine.admit(LogTime(0), &set_info, &VecDeque::new(), 0).unwrap();
     assert_eq!(growth.bytes, 5);
+    // A former holder must learn that it has lost the lock, also at the limit.
+    machine.advance(LEASE_END, &mut Outbox::discarding());
+    assert!(machine.admit(LEASE_END, &set_info, &VecDeque::new(), 0).is_ok());
 }
 
 /// Symptom: an older node joined a recovered cluster of its own level, and ended at the first entry.
