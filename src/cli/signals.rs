@@ -72,8 +72,9 @@ impl Signals {
             interrupt: catch(SignalKind::interrupt())?,
             terminate: catch(SignalKind::terminate())?,
             hangup: match is_ignored(Signal::SIGHUP) {
-                true => None,
-                false => Some(catch(SignalKind::hangup())?),
+                Some(false) => Some(catch(SignalKind::hangup())?),
+                // Without a handler, the signal does what it always does.
+                Some(true) | None => None,
             },
             is_stopping: false,
             first_at: None,
@@ -137,7 +138,7 @@ pub fn unblock_all() {
 /// As [`Signals::catch`].
 pub fn survive_size_limit() -> Result<(), Failure> {
     // With a handler, a child process would no longer ignore it.
-    if is_ignored(Signal::SIGXFSZ) {
+    if is_ignored(Signal::SIGXFSZ) == Some(true) {
         return Ok(());
     }
     // tokio never removes a handler.
@@ -162,14 +163,14 @@ pub fn has_terminal() -> bool {
     std::io::stdin().is_terminal() || std::io::stderr().is_terminal()
 }
 
-/// Whether this process was started with `signal` ignored, as `nohup` does with SIGHUP. True if the system does not
-/// say: without a handler, the signal does what it always does.
-fn is_ignored(signal: Signal) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+/// Whether this process was started with `signal` ignored, as `nohup` does with SIGHUP. `None` if the system does not
+/// say.
+fn is_ignored(signal: Signal) -> Option<bool> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+    let mask = u64::from_str_radix(mask.trim(), 16).ok()?;
     // Signal 1 has the lowest bit.
-    ignored.is_none_or(|mask| (mask >> (signal as i32 - 1)) & 1 == 1)
+    Some((mask >> (signal as i32 - 1)) & 1 == 1)
 }
 
 #[cfg(test)]

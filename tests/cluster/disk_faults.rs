@@ -72,7 +72,6 @@ async fn a_size_limit_in_the_middle_of_a_sector_damages_nothing() {
 }
 
 /// Symptom: its first message ended `kapu lock`, because the file for its errors had reached the limit.
-#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_command_runs_although_kapu_cannot_write_its_warning() {
     let (cluster, folder) = (Cluster::start(1).await, tempfile::tempdir().unwrap());
@@ -81,6 +80,7 @@ async fn a_command_runs_although_kapu_cannot_write_its_warning() {
     assert_eq!(run(&mut limited(&lock, &limits)).await.status.code(), Some(7));
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_command_still_ignores_the_signal_of_the_size_limit() {
     let cluster = Cluster::start(1).await;
