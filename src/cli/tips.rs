@@ -2,7 +2,7 @@
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-const DASHES: &str = "put `--` before the command and its options";
+const DASHES: &str = "put `--` before the command";
 
 /// Options of `flock`, and their names in `kapu lock`.
 const OF_FLOCK: [(&str, &str); 4] = [
@@ -16,19 +16,20 @@ const OF_FLOCK: [(&str, &str); 4] = [
 pub fn add(mut error: clap::Error) -> clap::Error {
     let text = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
     let (usage, argument) = (text(ContextKind::Usage), text(ContextKind::InvalidArg));
-    let mut tips = match error.kind() {
-        ErrorKind::MissingRequiredArgument if argument.contains("<CMD>") => vec![DASHES.into()],
-        ErrorKind::UnknownArgument if usage.contains("-- <CMD>") => vec![DASHES.into()],
+    let of_flock = OF_FLOCK
+        .iter()
+        .find(|(other, _)| *other == argument && usage.contains(" lock "));
+    let is_misspelt = error.get(ContextKind::SuggestedArg).is_some();
+    let tip = match (error.kind(), of_flock) {
+        (ErrorKind::MissingRequiredArgument, _) if argument.contains("<CMD>") => DASHES.to_owned(),
+        (ErrorKind::UnknownArgument, Some((_, own))) => {
+            format!("for `flock {argument}`, use `{own}`. If this option belongs to your command, {DASHES}")
+        }
+        (ErrorKind::UnknownArgument, None) if usage.contains("-- <CMD>") && !is_misspelt => {
+            format!("if this option belongs to your command, {DASHES}")
+        }
         _ => return error,
     };
-    if !text(ContextKind::SuggestedArg).is_empty() {
-        return error;
-    }
-    if let Some((_, own)) = OF_FLOCK.iter().find(|(other, _)| *other == argument)
-        && usage.contains(" lock ")
-    {
-        tips.push(format!("for `flock {argument}`, use `{own}`").into());
-    }
-    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     error
 }
