@@ -116,6 +116,9 @@ pub struct Load {
     /// The pause of a watcher between two rounds, in milliseconds.
     #[serde(default)]
     pub watch_ms: u64,
+    /// Whether the first watcher has a lock of its own with a long lease.
+    #[serde(default)]
+    pub watcher_has_lock: bool,
     /// Number of clients that share locks.
     #[serde(default)]
     pub sharers: u64,
@@ -162,6 +165,7 @@ impl Load {
             think_ms: pick(rng, &THINK_MS),
             watchers: pick(watch, &WATCHERS),
             watch_ms: pick(watch, &WATCH_MS),
+            watcher_has_lock: watch.random_bool(0.5),
             sharers: pick(&mut kapu::env::rng(seed, "sharers"), &SHARERS),
             lock_delay_ms: pick(&mut kapu::env::rng(seed, "lock delay"), &LOCK_DELAY_MS),
             subscribers: pick(&mut kapu::env::rng(seed, "subscribers"), &SUBSCRIBERS),

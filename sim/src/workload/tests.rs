@@ -151,6 +151,7 @@ fn start(clock: Arc<dyn Clock>, caller: Arc<dyn Caller>) -> Workload {
         think_ms: 10,
         watchers: 1,
         watch_ms: 20,
+        watcher_has_lock: false,
         sharers: 4,
         lock_delay_ms: 50,
         subscribers: 0,

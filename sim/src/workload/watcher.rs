@@ -4,6 +4,9 @@
 //! just deposed or just elected. A watcher does, and finds answers that such a leader must not give. It also tries to
 //! take locks, because a node can refuse a held lock without asking the log. It holds them only for a moment, so it
 //! hides no failure, and the nemesis never cuts it off.
+//!
+//! Most leases end before another leader is elected, and then the old leader has nothing outdated to say. So in some
+//! runs, the first watcher has a lock of its own with a long lease, and often replaces the hold.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +20,7 @@ use rand::rngs::StdRng;
 use tokio::sync::watch;
 
 use super::Common;
+use super::acts::unlock;
 use super::gate::Gate;
 
 /// The number of the first watcher. Normal clients are counted from zero, and there are fewer.
@@ -29,6 +33,11 @@ const HOT_PERCENT: u32 = 80;
 const TRY_PERCENT: u32 = 40;
 /// The lease of a lock that it has taken.
 const TTL_MS: u64 = 30;
+/// The name of its own lock, and the lease, which is longer than an election.
+const OWN_LOCK: &str = "own";
+const OWN_TTL_MS: u64 = 4_000;
+/// How often it replaces the hold of its own lock after a node has named it, in percent.
+const REPLACE_PERCENT: u32 = 25;
 
 struct Watcher {
     common: Arc<Common>,
@@ -41,9 +50,13 @@ struct Watcher {
 pub async fn watch(common: Arc<Common>, number: u64, mut stopped: watch::Receiver<bool>) {
     let mut watcher = Watcher::new(common, FIRST + number);
     let pause = Duration::from_millis(watcher.common.setting.load.watch_ms);
+    let has_own_lock = number == 0 && watcher.common.setting.load.watcher_has_lock;
     while !*stopped.borrow() {
         for endpoint in watcher.common.setting.endpoints.clone() {
-            watcher.ask(&endpoint).await;
+            match has_own_lock && watcher.rng.random_bool(0.5) {
+                true => watcher.try_own_lock(&endpoint).await,
+                false => watcher.ask(&endpoint).await,
+            }
         }
         let timer = watcher.common.setting.truth.sleep(pause);
         tokio::select! {
@@ -73,33 +86,47 @@ impl Watcher {
         let load = &self.common.setting.load;
         let resource =
             Resource::new(&load.name(HOT_PERCENT, &mut self.rng)).expect("the names of a load are resources");
-        let acquisition = AcquisitionId(self.rng.random_range(1..=u64::MAX));
-        // Always a new owner. A request of the same owner that is still in the log of a deposed leader would make that
-        // leader send all further ones through its log, too.
-        let owner = format!("watcher {}/{:x}", self.number, acquisition.0);
-        let owner = Owner::new(owner.as_bytes()).expect("it is short");
-        let answer = match self.rng.random_range(0..100) < TRY_PERCENT {
-            true => {
-                let wanted = Acquire::new(resource.clone(), owner.clone(), TTL_MS, acquisition);
-                self.send(endpoint, wanted.into()).await
-            }
-            false => {
-                let resource = resource.clone();
-                self.send(endpoint, Request::Query(Query::Get { resource })).await
-            }
+        let wanted = self.new_request(resource.clone(), TTL_MS);
+        let request = match self.rng.random_range(0..100) < TRY_PERCENT {
+            true => wanted.clone().into(),
+            false => Request::Query(Query::Get { resource }),
         };
+        let answer = self.send(endpoint, request).await;
         self.common
             .recorder
             .note(if answer.is_ok() { "watched" } else { "watch_failed" });
         if matches!(answer, Ok(Outcome::Locked { .. })) {
             let unlock = Command::Unlock {
-                resource,
-                owner,
-                hold: HoldId::Acquisition(acquisition),
+                resource: wanted.resource,
+                owner: wanted.owner,
+                hold: HoldId::Acquisition(wanted.acquisition),
             };
             // Without a reply, the lock ends with its lease.
             let _ = self.send(endpoint, Request::Command(unlock)).await;
         }
+    }
+
+    /// Only a node that has just answered gets the unlock. In the log of a deposed leader, it would keep that leader
+    /// from answering by itself.
+    async fn try_own_lock(&mut self, endpoint: &str) {
+        let resource = Resource::new(OWN_LOCK).expect("it is short");
+        let wanted = self.new_request(resource.clone(), OWN_TTL_MS);
+        if let Ok(Outcome::Busy(holder)) = self.send(endpoint, wanted.into()).await
+            && self.rng.random_range(0..100) < REPLACE_PERCENT
+        {
+            // The recorder has the answers.
+            let _ = self.send(endpoint, unlock(&resource, &holder.owner)).await;
+            let wanted = self.new_request(resource, OWN_TTL_MS);
+            let _ = self.send(endpoint, wanted.into()).await;
+        }
+    }
+
+    /// Each request has a new owner. A leader does not answer by itself while its log has a request of the same owner.
+    fn new_request(&mut self, resource: Resource, ttl_ms: u64) -> Acquire {
+        let acquisition = AcquisitionId(self.rng.random_range(1..=u64::MAX));
+        let owner = format!("watcher {}/{:x}", self.number, acquisition.0);
+        let owner = Owner::new(owner.as_bytes()).expect("it is short");
+        Acquire::new(resource, owner, ttl_ms, acquisition)
     }
 
     async fn send(&self, endpoint: &str, request: Request) -> Result<Outcome, CallError> {
