@@ -1,6 +1,6 @@
 //! A follower gets only a part of a snapshot, and then needs a newer one.
 //!
-//! Other faults rarely cause this: a transfer takes a few milliseconds.
+//! Other faults rarely cause this: a transfer takes a few milliseconds, and most states fit into one message.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Inject;
 use super::deposed_leader::{leader, leader_and_follower};
-use super::noops::append_noops;
+use super::filler::{append_noops, take_large_lock};
 use super::schedule::Random;
 use crate::cluster::{Cluster, wait_until};
 use crate::nemesis::Injector;
@@ -26,9 +26,11 @@ const PAUSES_MAX: u32 = 20;
 const REQUEST_DELAY: Duration = Duration::from_millis(30);
 /// Maximum time until the follower has the first rows.
 const FIRST_ROWS_MAX: Duration = Duration::from_secs(1);
+/// How long the leader is off.
+const DOWN: Duration = Duration::from_millis(10);
 
 /// A follower of `partition` is cut off until it needs a snapshot. When it has the first rows, it is cut off again,
-/// until that snapshot is too old.
+/// until the state has changed and the leader has crashed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BrokenSnapshot {
     partition: u32,
@@ -48,11 +50,14 @@ impl BrokenSnapshot {
         Some((node, status.replica(PartitionId(self.partition))?.clone()))
     }
 
-    /// Appends entries until the leader has removed all that it has now.
+    /// Makes the state large, and appends entries until the leader has removed all that it has now.
     async fn compact(&self, cluster: &Cluster) {
-        let Some((_, before)) = self.leading(cluster) else {
+        let Some((node, before)) = self.leading(cluster) else {
             return;
         };
+        for prefix in ["large-a", "large-b"] {
+            take_large_lock(cluster, self.partition, node, prefix);
+        }
         for _ in 0..PAUSES_MAX {
             match self.leading(cluster) {
                 Some((_, now)) if now.base > before.last => return,
@@ -60,6 +65,17 @@ impl BrokenSnapshot {
                 None => {}
             }
             true_sleep(PAUSE).await;
+        }
+    }
+
+    /// Changes the state, and crashes the leader. Otherwise it would offer the same snapshot again.
+    async fn replace_snapshot(&self, injector: &Injector) {
+        let cluster = &injector.cluster;
+        if let Some((node, _)) = leader(cluster, self.partition) {
+            take_large_lock(cluster, self.partition, node, "large-c");
+            // The replicas save their rows.
+            true_sleep(cluster.detection_time()).await;
+            injector.crash(node, DOWN).await;
         }
     }
 }
@@ -74,8 +90,8 @@ impl Inject for BrokenSnapshot {
         let Some((_, follower)) = leader_and_follower(cluster, self.partition) else {
             return cluster.skip_fault();
         };
-        let fall_behind = || injector.cut_during(injector.from_peers(follower), self.compact(cluster));
-        fall_behind().await;
+        let from_peers = injector.from_peers(follower);
+        injector.cut_during(from_peers.clone(), self.compact(cluster)).await;
         let requests = || cluster.recorder().further_rows_requests(follower, self.partition);
         let before = requests();
         let mut has_rows = false;
@@ -83,7 +99,7 @@ impl Inject for BrokenSnapshot {
         let to_peers = injector.ways(|from, _| from == follower);
         injector.delay_during(to_peers, REQUEST_DELAY, first_rows).await;
         if has_rows {
-            fall_behind().await;
+            injector.cut_during(from_peers, self.replace_snapshot(injector)).await;
         }
     }
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Inject;
 use super::deposed_leader::{ELECTION_MAX, leader};
-use super::noops::append_noops;
+use super::filler::append_noops;
 use super::schedule::Random;
 use crate::cluster::{Cluster, wait_until};
 use crate::nemesis::Injector;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Inject;
 use super::deposed_leader::{ELECTION_MAX, leader, leader_and_follower};
-use super::noops::append_noops;
+use super::filler::append_noops;
 use super::schedule::Random;
 use crate::cluster::{Cluster, wait_until};
 use crate::nemesis::{Injector, ms};
