@@ -253,9 +253,10 @@ pub trait StateMachine: Send {
         0
     }
     /// Called by the leader before `command` enters the log at log time `now`, after those in `earlier`, which are not
-    /// applied yet. Returns what to reserve for the command, or the reason to refuse it. `bytes_left` is the free memory
-    /// for all partitions of this node. The result may depend on settings of this node, but the result of `apply` may
-    /// not. Commands that only release or extend something should be accepted.
+    /// applied yet. Returns what to reserve for the command, or the reason to refuse it. `bytes_left` is the free
+    /// memory for all partitions of this node. The result may depend on settings of this node, but the result of
+    /// `apply` may not. Commands that only release or extend something should be accepted. The reservation may exceed
+    /// `bytes_left`.
     ///
     /// # Errors
     /// [`Full`] if a limit is reached. The command has no effect then.

@@ -67,4 +67,4 @@ pub use holds::Change;
 pub use outcome::{Holder, Listed, Outcome, WatchedEvent};
 pub use restoration::Restoration;
 pub use succession::Succession;
-pub use table::Table;
+pub use table::{Repetition, Table};

@@ -4,6 +4,7 @@
 //! storage need not write the whole table. It does not know the wire format and never waits.
 
 mod changing;
+mod cost;
 mod counts;
 mod ending;
 mod line;
@@ -14,14 +15,15 @@ mod sessions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::{mem, vec};
 
-use super::command::{Acquire, Command, HoldId};
+use super::command::{Acquire, Command};
 use super::event::{Event, EventKind};
-use super::holds::{self, Change, Hold, Holds, Slot, free_slot};
+use super::holds::{Change, Hold, Holds, Slot, free_slot};
 use super::outcome::Outcome;
 use super::succession::Succession;
-use super::waiters::{self, Turn, Waiters};
+use super::waiters::{Turn, Waiters};
 use crate::machine::Ticket;
-use crate::types::{AcquisitionId, FencingToken, Info, LogTime, Owner, Resource};
+use crate::types::{AcquisitionId, FencingToken, LogTime, Owner, Resource};
+pub use cost::Repetition;
 pub use counts::Counts;
 
 /// The locks of one partition.
@@ -246,45 +248,6 @@ impl Table {
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.holds.bytes() + self.waiters.bytes()
-    }
-
-    /// The memory of a new hold or a new place in the line for `wanted`, in bytes.
-    #[must_use]
-    pub fn cost(&self, wanted: &Acquire) -> usize {
-        let (resource, owner, info) = (&wanted.resource, &wanted.owner, &wanted.info);
-        match wanted.waits && self.room(self.holds.of(resource.as_str()), wanted).is_none() {
-            true => waiters::cost(resource, owner, info),
-            false => holds::cost(resource, owner, info),
-        }
-    }
-
-    /// The information of the hold with this token.
-    #[must_use]
-    pub fn info_of(&self, resource: &Resource, fencing_token: FencingToken) -> Option<&Info> {
-        let mut holds = self.holds.of(resource.as_str()).iter();
-        Some(&holds.find(|hold| hold.fencing_token == fencing_token)?.info)
-    }
-
-    /// The information of the hold or the place that `wanted` has at log time `now`, which may be ahead of the log.
-    /// `None` if the request is not a repetition.
-    #[must_use]
-    pub fn earlier_info(&self, now: LogTime, wanted: &Acquire) -> Option<&Info> {
-        let (resource, owner) = (&wanted.resource, &wanted.owner);
-        // All acquisitions of a session share one hold or place.
-        let is_session = owner.session().is_some();
-        let is_own = |hold: &&Hold| match is_session {
-            true => hold.is_meant(owner, HoldId::Any),
-            false => hold.is_of(owner, wanted.acquisition),
-        };
-        if let Some(hold) = self.holds.of(resource.as_str()).iter().find(is_own) {
-            return (now < hold.lease_end).then_some(&hold.info);
-        }
-        let turn = match is_session {
-            true => self.waiters.find_meant(resource, owner, HoldId::Any),
-            false => self.waiters.find(resource, owner, wanted.acquisition),
-        };
-        let waiter = self.waiters.get(turn?)?;
-        (now < waiter.lease_end).then_some(&waiter.info)
     }
 
     /// Starts to record the owners that begin or end to hold or to wait, for [`Table::take_owner_changes`].

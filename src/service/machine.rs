@@ -3,6 +3,8 @@
 //! Requests from clients are decoded before they enter the log. So a command in the log that cannot be decoded was
 //! written by a newer version, and stops the node.
 
+mod admission;
+
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
 
@@ -10,19 +12,15 @@ use bytes::Bytes;
 
 use super::audit;
 use super::metrics::TableMetrics;
-use super::owners::{Owners, Reservation};
+use super::owners::Owners;
 use crate::clock::millis;
-use crate::limits;
 use crate::lock::succession::tokens_skipped;
-use crate::lock::{Acquire, Command, Succession, Table};
+use crate::lock::{Command, Succession, Table};
 use crate::machine::{Answer, AppliedAs, Growth, Outbox, Recovery, RestoreError, Row, StateMachine, Ticket};
 use crate::trace::{Side, Span, Trace};
-use crate::types::{FeatureLevel, FencingToken, Full, Info, LogTime, PartitionId};
+use crate::types::{FeatureLevel, FencingToken, Full, LogTime, PartitionId};
 use crate::wire::lock::{self, Logged};
-
-/// If at least this much memory is free, the leader need not decode a command to check the memory: one command always
-/// takes less.
-const ROOM_AMPLE_BYTES: usize = 1024 * 1024;
+use admission::Admission;
 
 /// The state machine of a lock partition.
 pub struct LockMachine {
@@ -87,38 +85,6 @@ impl LockMachine {
         self.table.last_token().0 + 1 < self.first_token.0
     }
 
-    /// Whether `command` is a request that waits, and the line of its lock will be full after the commands in
-    /// `earlier`.
-    fn joins_full_line(&self, command: &[u8], earlier: &VecDeque<Bytes>) -> bool {
-        let waiters_max = self.limits.waiters_max.get();
-        if !self.table.has_waiters() && earlier.len() < waiters_max {
-            return false;
-        }
-        let Some((name, true)) = lock::wanted(command) else {
-            return false;
-        };
-        let waiters = usize::try_from(self.table.waiters(name)).unwrap_or(usize::MAX);
-        if waiters.saturating_add(earlier.len()) < waiters_max {
-            return false;
-        }
-        let joining = earlier.iter().filter(|other| lock::wanted(other) == Some((name, true)));
-        // One of them gets the lock if it is free.
-        let joining = joining.count().saturating_sub(usize::from(!self.table.is_held(name)));
-        waiters + joining >= waiters_max
-    }
-
-    /// Reserves one more lock for the owner of `wanted`, if that has a limit.
-    fn reserve(&self, wanted: &Acquire) -> Result<Option<Reservation>, Full> {
-        match (wanted.owner.session(), &self.limits.owners) {
-            (Some(session), _) => {
-                let in_table = self.table.session_locks(session) as u64;
-                self.sessions.reserve(wanted, in_table).map_err(Full::Session)
-            }
-            (None, Some(owners)) => owners.reserve(wanted, 0).map_err(Full::Owner),
-            (None, None) => Ok(None),
-        }
-    }
-
     /// After each change of the table: answers the callers that have waited, reports the events, and counts the owners.
     fn finish(&mut self, sender: &str, out: &mut Outbox) {
         for event in self.table.take_events() {
@@ -132,35 +98,6 @@ impl LockMachine {
             owners.count(self.table.take_owner_changes());
         }
     }
-}
-
-/// Whether a command in `earlier` may end the hold or the place that `wanted` repeats, or its session.
-fn may_end(wanted: &Acquire, earlier: &VecDeque<Bytes>) -> bool {
-    let (name, session) = (wanted.resource.as_str(), wanted.owner.session());
-    let ends = |command| match command {
-        Command::ForceRelease { resource, .. } => resource == wanted.resource || session == Some(resource.as_str()),
-        Command::Unlock { resource, owner, .. }
-        | Command::Leave { resource, owner, .. }
-        | Command::Extend {
-            resource,
-            owner,
-            is_final: true,
-            ..
-        } => (resource == wanted.resource && owner == wanted.owner) || session == Some(resource.as_str()),
-        _ => false,
-    };
-    // Most commands need not be decoded.
-    let is_related = |other: &&Bytes| {
-        let affects = |name| lock::may_affect(other, name, &wanted.owner);
-        affects(name) || session.is_some_and(affects)
-    };
-    let related = earlier.iter().filter(is_related);
-    related.filter_map(|other| decode(other)).any(ends)
-}
-
-/// By how many bytes `new` is longer than `old`; zero if it is not.
-fn longer_by(new: &Info, old: &Info) -> usize {
-    new.as_str().len().saturating_sub(old.as_str().len())
 }
 
 /// A command of a client that this node has encoded; `None` if it is a succession.
@@ -253,8 +190,6 @@ impl StateMachine for LockMachine {
         self.table.bytes()
     }
 
-    /// Refuses only commands that may add a hold, a waiter or information. Holders and waiters can always extend and
-    /// unlock. They can repeat their requests as long as they keep their hold or their place.
     fn admit(
         &self,
         now: LogTime,
@@ -262,54 +197,13 @@ impl StateMachine for LockMachine {
         earlier: &VecDeque<Bytes>,
         bytes_left: usize,
     ) -> Result<Growth, Full> {
-        let is_line_full = self.joins_full_line(command, earlier);
-        let may_need_reservation = self.limits.owners.is_some() || lock::is_lock_request_of_session(command);
-        if !is_line_full && !may_need_reservation && bytes_left > ROOM_AMPLE_BYTES {
-            return Ok((limits::WAITER_COST_BYTES + 2 * command.len()).into());
-        }
-        // Earlier commands may end any hold, or shorten its information, and others can then take that memory. So a
-        // command reserves all that it may store, also if it needs less free memory to be accepted.
-        let take_memory = |bytes: usize, needed| match needed <= bytes_left {
-            true => Ok(Growth::from(bytes)),
-            false => Err(Full::Node(self.limits.bytes_max as u64)),
+        let admission = Admission {
+            machine: self,
+            now,
+            earlier,
+            bytes_left,
         };
-        match decode(command) {
-            Some(Command::Lock(wanted)) => {
-                let bytes = self.table.cost(&wanted);
-                if let Some(old) = self.table.earlier_info(now, &wanted) {
-                    let needed = match wanted.owner.session() {
-                        _ if bytes <= bytes_left || may_end(&wanted, earlier) => bytes,
-                        Some(_) => longer_by(&wanted.info, old),
-                        // Only a session stores the information of a repetition.
-                        None => 0,
-                    };
-                    return take_memory(bytes, needed);
-                }
-                if is_line_full {
-                    return Err(Full::Line(self.limits.waiters_max.get() as u64));
-                }
-                let mut growth = take_memory(bytes, bytes)?;
-                if let Some(reservation) = self.reserve(&wanted)? {
-                    growth.reserved.push(Box::new(reservation));
-                }
-                Ok(growth)
-            }
-            Some(Command::SetInfo {
-                resource,
-                fencing_token,
-                info,
-                ..
-            }) => {
-                let bytes = info.as_str().len();
-                match self.table.info_of(&resource, fencing_token) {
-                    Some(old) => take_memory(bytes, longer_by(&info, old)),
-                    // The token may be granted before the command is applied.
-                    None if fencing_token > self.table.last_token() => take_memory(bytes, bytes),
-                    None => Ok(Growth::default()),
-                }
-            }
-            _ => Ok(Growth::default()),
-        }
+        admission.check(command)
     }
 
     /// Requests for a lock that has no room for them.

@@ -216,6 +216,8 @@ fn first_fields(command: &[u8]) -> Option<FirstFields<'_>> {
 
 /// Whether the encoded `command`, if it is applied first, may change the refusal of a request of `owner` for the lock
 /// `name`: it is from the same owner, or may free the lock. Does not decode the rest.
+///
+/// The memory limit also relies on it: it is true for each command that may end a hold or a place of this lock.
 #[must_use]
 pub fn may_affect(command: &[u8], name: &str, owner: &Owner) -> bool {
     match first_fields(command) {

@@ -10,7 +10,7 @@ use crate::partition::event::Reply;
 use crate::partition::log_clock::{LogClock, Now, stamp_due};
 use crate::partition::pending::Question;
 use crate::raft::ProposeError;
-use crate::types::Index;
+use crate::types::{Index, LogTime};
 use crate::wire::batch;
 
 /// A leader proposes no more entries while this number of its writes is in progress.
@@ -66,13 +66,13 @@ impl Core {
         let log_time = self.clock.as_mut().map(|clock| clock.stamp(now.monotonic));
         while let Some((command, reply)) = self.commands.pop_front_if(|(command, _)| batch.has_room(command)) {
             // Before it may serve, its state may be outdated.
-            let log_time = log_time.filter(|_| self.raft.may_serve());
+            let serving_at = log_time.filter(|_| self.raft.may_serve());
             let earlier = self.pending.commands();
-            if let Some(answer) = log_time.and_then(|now| self.machine.preview(now, &command, earlier)) {
+            if let Some(answer) = serving_at.and_then(|now| self.machine.preview(now, &command, earlier)) {
                 self.questions.push((Question::Answered(answer), reply));
                 continue;
             }
-            match self.admit(&command, &reply, now) {
+            match self.admit(&command, &reply, now, log_time) {
                 Ok(growth) => {
                     self.pending.accept(command.clone());
                     batch.push(command, reply, growth);
@@ -85,8 +85,14 @@ impl Core {
 
     /// Reserves what `command` needs, or returns the reason why the leader refuses it. A command can only be refused
     /// here: after it is in the log, it may take effect.
-    fn admit(&mut self, command: &[u8], reply: &Reply, now: Now) -> Result<Growth, PartitionError> {
-        let Some(log_time) = self.clock.as_mut().map(|clock| clock.stamp(now.monotonic)) else {
+    fn admit(
+        &mut self,
+        command: &[u8],
+        reply: &Reply,
+        now: Now,
+        log_time: Option<LogTime>,
+    ) -> Result<Growth, PartitionError> {
+        let Some(log_time) = log_time else {
             return Ok(Growth::default());
         };
         if reply.deadline() <= now.monotonic {

@@ -1,108 +1,167 @@
-//! Tests of what a leader accepts, without a cluster.
+//! Tests of the state machine, without a cluster.
 
 use std::time::Duration;
 
 use super::*;
-use crate::lock::HoldId;
-use crate::types::{AcquisitionId, ClusterId, Owner, Resource};
+use crate::lock::{Acquire, HoldId};
+use crate::types::{AcquisitionId, ClusterId, Identity, Info, Owner, Resource};
 
 const LEASE_END: LogTime = LogTime(1_000);
+const SESSION: &str = ".session/0/s";
 
-fn name_and_owner() -> (Resource, Owner) {
-    (Resource::new("x").unwrap(), Owner::new(b"alice").unwrap())
+fn wanted(name: &str, owner: &str) -> Acquire {
+    let (name, owner) = (Resource::new(name).unwrap(), Owner::new(owner.as_bytes()).unwrap());
+    Acquire::new(name, owner, LEASE_END.0, AcquisitionId(1))
 }
 
-/// A request of the only holder, with this much information.
-fn request(info_bytes: usize) -> Bytes {
-    let (name, owner) = name_and_owner();
-    lock::encode_command(&Command::Lock(Acquire {
-        info: Info::new(&"x".repeat(info_bytes)).unwrap(),
-        ..Acquire::new(name, owner, LEASE_END.0, AcquisitionId(1))
-    }))
+fn with_info(bytes: usize) -> Acquire {
+    Acquire {
+        info: Info::new(&"x".repeat(bytes)).unwrap(),
+        ..wanted("x", "alice")
+    }
 }
 
-fn machine_with_one_hold() -> Box<dyn StateMachine> {
+fn with_delay(owner: &str) -> Acquire {
+    Acquire {
+        lock_delay_ms: 1,
+        ..wanted("x", owner).waiting()
+    }
+}
+
+fn unlock(Acquire { resource, owner, .. }: Acquire, hold: HoldId) -> Command {
+    Command::Unlock { resource, owner, hold }
+}
+
+fn extend(Acquire { resource, owner, .. }: Acquire, is_final: bool) -> Command {
+    Command::Extend {
+        resource,
+        owner,
+        ttl_ms: 1,
+        hold: HoldId::Any,
+        is_final,
+    }
+}
+
+fn force(token: u64) -> Command {
+    Command::ForceRelease {
+        resource: Resource::new("x").unwrap(),
+        fencing_token: FencingToken(token),
+        skips_delay: false,
+        by: Identity::default(),
+    }
+}
+
+/// A machine that has applied these requests. The first grant has token 1.
+fn machine_with(requests: &[Acquire]) -> Box<dyn StateMachine> {
     let mut machine = crate::service::machines(FencingToken(1))(PartitionId(0));
-    machine.apply(LogTime(0), Ticket::default(), &request(0), &mut Outbox::discarding());
+    for request in requests {
+        let request = lock::encode_command(&Command::Lock(request.clone()));
+        machine.apply(LogTime(0), Ticket::default(), &request, &mut Outbox::discarding());
+    }
     machine
+}
+
+/// The bytes that a leader without free memory reserves for `command`; `None` if it refuses it.
+fn reserved(machine: &dyn StateMachine, now: LogTime, earlier: &[Command], command: &Command) -> Option<usize> {
+    let earlier = earlier.iter().map(lock::encode_command).collect();
+    let growth = machine.admit(now, &lock::encode_command(command), &earlier, 0);
+    growth.ok().map(|growth| growth.bytes)
 }
 
 /// Symptom: a client unlocked and repeated its request. Another lock got the free memory in between, and then the
 /// repetition got a new hold.
 #[test]
-fn a_repetition_needs_no_free_memory_but_reserves_that_of_a_new_hold() {
-    let machine = machine_with_one_hold();
-    let growth = machine.admit(LogTime(0), &request(0), &VecDeque::new(), 0).unwrap();
-    assert_eq!(growth.bytes, machine.bytes());
+fn a_repetition_is_accepted_at_the_limit_and_reserves_a_new_hold() {
+    let machine = machine_with(&[with_info(0)]);
+    let earlier = [unlock(with_info(0), HoldId::Any)];
+    let bytes = reserved(&*machine, LogTime(0), &earlier, &Command::Lock(with_info(0)));
+    assert_eq!(bytes, Some(machine.bytes()));
 }
 
 /// Symptom: at the end of each lease, a client replaced its hold with a larger one, far beyond the memory limit.
 #[test]
 fn a_request_at_the_end_of_its_lease_is_a_new_one() {
-    let machine = machine_with_one_hold();
-    let refusal = |now| machine.admit(now, &request(4096), &VecDeque::new(), 0).err();
-    assert_eq!(refusal(LogTime(LEASE_END.0 - 1)), None);
-    assert!(matches!(refusal(LEASE_END), Some(Full::Node(_))));
+    let machine = machine_with(&[with_info(0)]);
+    let is_accepted = |now| reserved(&*machine, now, &[], &Command::Lock(with_info(4096))).is_some();
+    assert!(is_accepted(LogTime(LEASE_END.0 - 1)) && !is_accepted(LEASE_END));
 }
 
 /// Symptom: a hold with a lock delay stayed after its end, and the repetition got another one, round after round.
 #[test]
-fn a_repetition_needs_free_memory_if_its_hold_may_end_first() {
-    const SESSION: &str = ".session/0/s";
-    let named = |name: &str, owner: &str| (Resource::new(name).unwrap(), Owner::new(owner.as_bytes()).unwrap());
-    let take = |(name, owner)| lock::encode_command(&Command::Lock(Acquire::new(name, owner, 9, AcquisitionId(1))));
-    let hold = HoldId::Any;
-    let unlock = |(resource, owner)| Command::Unlock { resource, owner, hold };
-    let extend = |(resource, owner), is_final| Command::Extend {
+fn a_repetition_with_a_lock_delay_needs_free_memory_if_its_hold_may_end_first() {
+    let (session, holder, waiter) = (
+        || wanted(SESSION, "admin"),
+        || with_delay(SESSION),
+        || with_delay("bobby"),
+    );
+    let machine = machine_with(&[session(), holder(), waiter()]);
+    let acquisition = |number| HoldId::Acquisition(AcquisitionId(number));
+    let Acquire { resource, owner, .. } = waiter();
+    let leave = Command::Leave {
         resource,
         owner,
-        ttl_ms: 1,
-        hold,
-        is_final,
+        acquisition: AcquisitionId(1),
     };
-    let mut machine = crate::service::machines(FencingToken(1))(PartitionId(0));
-    for request in [named(SESSION, "admin"), named("x", SESSION)].map(take) {
-        machine.apply(LogTime(0), Ticket::default(), &request, &mut Outbox::discarding());
-    }
-    for (earlier, ends_hold) in [
-        (unlock(named("x", SESSION)), true),
-        (unlock(named(SESSION, "admin")), true),
-        (extend(named("x", SESSION), true), true),
-        (extend(named(SESSION, "admin"), true), true),
-        (extend(named(SESSION, "admin"), false), false),
-        (unlock(named("x", "bobby")), false),
-        (unlock(named("y", SESSION)), false),
+    for (earlier, ends_hold, ends_place) in [
+        (unlock(holder(), HoldId::Any), true, false),
+        (unlock(holder(), acquisition(1)), true, false),
+        (unlock(holder(), acquisition(2)), false, false),
+        (unlock(session(), HoldId::Any), true, false),
+        (unlock(wanted("y", SESSION), HoldId::Any), false, false),
+        (extend(holder(), true), true, false),
+        (extend(session(), true), true, false),
+        (extend(session(), false), false, false),
+        (force(2), true, false),
+        (force(3), false, true),
+        (leave, false, true),
+        (unlock(waiter(), acquisition(2)), false, false),
     ] {
-        let pending = [lock::encode_command(&earlier)].into();
-        let growth = machine.admit(LogTime(0), &take(named("x", SESSION)), &pending, 0);
-        assert_eq!(growth.is_err(), ends_hold, "{earlier:?}");
+        let earlier = [earlier];
+        let is_refused = |wanted| reserved(&*machine, LogTime(0), &earlier, &Command::Lock(wanted)).is_none();
+        assert_eq!(
+            (is_refused(holder()), is_refused(waiter())),
+            (ends_hold, ends_place),
+            "{earlier:?}"
+        );
     }
 }
 
-/// Tokens are easy to guess, so a client can set the information of a hold that it does not have yet.
+/// Symptom: after an unlock, two repetitions of one hold, with and without its acquisition, got two holds.
+#[test]
+fn a_repetition_without_the_acquisition_needs_free_memory_after_an_unlock() {
+    let machine = machine_with(&[with_info(0)]);
+    let request = Command::Lock(Acquire {
+        acquisition: AcquisitionId::default(),
+        ..with_info(0)
+    });
+    let is_accepted = |earlier: &[Command]| reserved(&*machine, LogTime(0), earlier, &request).is_some();
+    assert!(is_accepted(&[]) && !is_accepted(&[unlock(with_info(0), HoldId::Any)]));
+}
+
 #[test]
 fn new_information_reserves_all_its_bytes() {
-    let mut machine = crate::service::machines(FencingToken(1))(PartitionId(0));
-    let (resource, owner) = name_and_owner();
-    let set_info = lock::encode_command(&Command::SetInfo {
+    let Acquire {
+        resource, owner, info, ..
+    } = with_info(5);
+    let set_info = Command::SetInfo {
         resource,
         owner,
         fencing_token: FencingToken(1),
-        info: Info::new("12345").unwrap(),
-    });
-    assert!(machine.admit(LogTime(0), &set_info, &[request(0)].into(), 4).is_err());
-    machine.apply(LogTime(0), Ticket::default(), &request(5), &mut Outbox::discarding());
-    let growth = machine.admit(LogTime(0), &set_info, &VecDeque::new(), 0).unwrap();
-    assert_eq!(growth.bytes, 5);
+        info,
+    };
+    // Tokens are easy to guess, so a client can set the information of a hold that it does not have yet.
+    assert_eq!(reserved(&*machine_with(&[]), LogTime(0), &[], &set_info), None);
+    let mut machine = machine_with(&[with_info(5)]);
+    assert_eq!(reserved(&*machine, LogTime(0), &[], &set_info), Some(5));
     // A former holder must learn that it has lost the lock, also at the limit.
     machine.advance(LEASE_END, &mut Outbox::discarding());
-    assert!(machine.admit(LEASE_END, &set_info, &VecDeque::new(), 0).is_ok());
+    assert_eq!(reserved(&*machine, LEASE_END, &[], &set_info), Some(0));
 }
 
 /// Symptom: an older node joined a recovered cluster of its own level, and ended at the first entry.
 #[test]
 fn a_recovery_keeps_to_the_feature_level() {
-    let machine = crate::service::machines(FencingToken(1))(PartitionId(0));
+    let machine = machine_with(&[]);
     for level in [FeatureLevel::LOWEST, FeatureLevel::SUCCESSORS] {
         let recovery = Recovery {
             cluster: ClusterId(1),
