@@ -41,6 +41,7 @@ pub mod warnings;
 mod watch;
 pub mod work;
 
+use std::ffi::OsString;
 use std::future::Future;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -311,7 +312,7 @@ owner first, if you can.")]
 pub fn main() -> ExitCode {
     fail_stop::print_panics();
     signals::unblock_all();
-    let cli = match Cli::try_parse().map_err(tips::add) {
+    let cli = match parse(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) => {
             // An error means that stdout is closed; this is ignored.
@@ -326,6 +327,10 @@ pub fn main() -> ExitCode {
     audit_file::flush();
     stderr::flush();
     exit.into()
+}
+
+fn parse(arguments: impl Iterator<Item: Into<OsString> + Clone>) -> Result<Cli, clap::Error> {
+    Cli::try_parse_from(arguments).map_err(tips::add)
 }
 
 fn run(cli: Cli) -> Result<Exit, Failure> {

@@ -73,7 +73,7 @@ impl Signals {
             terminate: catch(SignalKind::terminate())?,
             hangup: match is_ignored(Signal::SIGHUP) {
                 Some(false) => Some(catch(SignalKind::hangup())?),
-                // Without a handler, the signal does what it always does.
+                // A handler would defeat `nohup`.
                 Some(true) | None => None,
             },
             is_stopping: false,

@@ -6,7 +6,7 @@ use super::*;
 use crate::limits;
 
 fn parse(line: &str) -> Result<Cli, clap::Error> {
-    Cli::try_parse_from(line.split(' ')).map_err(tips::add)
+    super::parse(line.split(' '))
 }
 
 fn refused(line: &str) -> String {

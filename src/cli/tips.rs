@@ -12,7 +12,7 @@ const OF_FLOCK: [(&str, &str); 4] = [
     ("-s", "--shared"),
 ];
 
-/// Replaces the tip of the parser, which would make a wrong option the command.
+/// Adds a tip to `error`. It replaces clap's tip to write `-- -n`, which would run `-n` as the command.
 pub fn add(mut error: clap::Error) -> clap::Error {
     let text = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
     let (usage, argument) = (text(ContextKind::Usage), text(ContextKind::InvalidArg));
