@@ -52,6 +52,8 @@ const LOG_BLOBS_MAX: usize = 100;
 const LOCK_WAITERS_MAX: NonZeroUsize = NonZeroUsize::new(8).expect("it is not zero");
 /// How long the nodes keep events after the last request of a watcher.
 pub const EVENTS_KEPT_FOR: Duration = Duration::from_secs(1);
+/// The size of the rows in one message of a snapshot.
+pub const SNAPSHOT_MESSAGE_BYTES: usize = 300;
 /// So small that every run compacts many times, and that a node that was off for long needs a snapshot of many
 /// messages.
 const KEEPING: Keeping = Keeping {
@@ -60,7 +62,7 @@ const KEEPING: Keeping = Keeping {
     compact_entries: 20,
     log_entries_max: 300,
     log_bytes_max: 64 * 1024,
-    snapshot_bytes_max: 300,
+    snapshot_bytes_max: SNAPSHOT_MESSAGE_BYTES,
     events_for: EVENTS_KEPT_FOR,
 };
 /// The same, for runs with very short logs.

@@ -39,7 +39,7 @@ struct State {
     /// The replicas that have deleted their state.
     vacated: BTreeSet<(u64, u32)>,
     /// By replica: how often it has asked for rows of a snapshot after the first ones.
-    further_rows_requests: BTreeMap<(u64, u32), u64>,
+    snapshot_continuations: BTreeMap<(u64, u32), u64>,
 }
 
 /// Counts of observations.
@@ -120,8 +120,8 @@ impl Recorder {
 
     /// How often a replica has asked for rows of a snapshot after the first ones.
     #[must_use]
-    pub fn further_rows_requests(&self, node: u64, partition: u32) -> u64 {
-        let requests = &self.lock().further_rows_requests;
+    pub fn snapshot_continuations(&self, node: u64, partition: u32) -> u64 {
+        let requests = &self.lock().snapshot_continuations;
         requests.get(&(node, partition)).copied().unwrap_or_default()
     }
 
@@ -177,7 +177,7 @@ impl Recorder {
             }
             state.seen.partition_messages += u64::from(!matches!(message.body, Body::NodeHeartbeat(_)));
             if matches!(&message.body, Body::SnapshotRequest { after, .. } if !after.is_empty()) {
-                *state.further_rows_requests.entry((node, partition.0)).or_default() += 1;
+                *state.snapshot_continuations.entry((node, partition.0)).or_default() += 1;
             }
             if let Body::PreVote { .. } = message.body {
                 let (term, syncs) = (message.term.0, disk.done().syncs);

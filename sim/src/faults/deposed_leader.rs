@@ -5,20 +5,17 @@
 
 use std::time::Duration;
 
-use kapu::raft::Role;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use serde::{Deserialize, Serialize};
 
 use super::Inject;
+use super::leaders::{ELECTION_MAX, Leadership, leader};
 use super::schedule::{Random, span};
 use crate::cluster::{Cluster, wait_until};
 use crate::nemesis::{CLIENTS_MAX, Injector, Way, ms};
 use crate::world::links::Place;
 use crate::world::true_sleep;
-
-/// Maximum time for the election of another leader.
-pub(super) const ELECTION_MAX: Duration = Duration::from_secs(5);
 
 /// The leader of a partition is cut off from its peers, but not from all clients, until another leader is elected.
 /// Then the links are restored, and the new leader may fail at once.
@@ -57,9 +54,6 @@ enum SuccessorFault {
     /// Its machine loses power.
     Crashed,
 }
-
-/// The leader's node and its term.
-type Leadership = (u64, u64);
 
 impl DeposedLeader {
     /// One of three variants: a plain one, one with a suspended old leader, and one in which the old leader's disk
@@ -176,25 +170,6 @@ impl Inject for DeposedLeader {
         self.fail_successor(injector, new).await;
         for_all_disks(cluster, |slow_by| slow_by.saturating_sub(ms(self.slow_ms)));
     }
-}
-
-/// The leader of the partition. If two nodes act as leader, the one with the greater term.
-pub(super) fn leader(cluster: &Cluster, partition: u32) -> Option<Leadership> {
-    let leads = |node| {
-        let status = cluster.status(node)?;
-        let replica = status.partitions.get(partition as usize)?;
-        (replica.role == Role::Leader).then_some((replica.term.0, node))
-    };
-    let (term, node) = cluster.nodes().filter_map(leads).max()?;
-    Some((node, term))
-}
-
-/// The leader of the partition, and one of its followers.
-pub(super) fn leader_and_follower(cluster: &Cluster, partition: u32) -> Option<(u64, u64)> {
-    let (leader, _) = leader(cluster, partition)?;
-    let status = cluster.status(leader)?;
-    let follower = status.partitions.get(partition as usize)?.followers.first()?;
-    Some((leader, follower.node.0))
 }
 
 /// Changes the additional duration of all syncs.

@@ -6,14 +6,13 @@ use kapu::lock::{Acquire, Command, HoldId, Request};
 use kapu::service::LockHandle;
 use kapu::types::{AcquisitionId, Info, Owner, Resource};
 
-use super::deposed_leader::ELECTION_MAX;
-use crate::cluster::Cluster;
+use super::leaders::ELECTION_MAX;
+use crate::cluster::{Cluster, SNAPSHOT_MESSAGE_BYTES};
 use crate::world::true_sleep;
 
 /// The time between two commands. Without it, they would share an entry.
 const PACE: Duration = Duration::from_millis(1);
-/// The information of a large lock fills one message of a snapshot.
-const LARGE_INFO_BYTES: usize = 300;
+/// The lease of a large lock.
 const LARGE_TTL_MS: u64 = 5_000;
 
 /// Lets `node` append entries that change nothing.
@@ -31,12 +30,12 @@ pub async fn append_noops(cluster: &Cluster, partition: u32, node: u64, entries:
     }
 }
 
-/// Asks `node` for a large lock that no client uses. Its name begins with `prefix`.
+/// Asks `node` for a lock whose row fills one message of a snapshot. Its name begins with `prefix`.
 pub fn take_large_lock(cluster: &Cluster, partition: u32, node: u64, prefix: &str) {
     let Some(handle) = cluster.handle(node) else { return };
     let resource = name_in(partition, handle.partitions(), prefix);
     let wanted = Acquire {
-        info: Info::new(&"x".repeat(LARGE_INFO_BYTES)).expect("it is short"),
+        info: Info::new(&"x".repeat(SNAPSHOT_MESSAGE_BYTES)).expect("it is short"),
         ..Acquire::new(resource, nobody(), LARGE_TTL_MS, AcquisitionId::default())
     };
     LockHandle::new(handle).submit(wanted.into(), ELECTION_MAX, Box::new(drop));

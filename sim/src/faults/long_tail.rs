@@ -6,8 +6,8 @@ use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
 use super::Inject;
-use super::deposed_leader::{ELECTION_MAX, leader};
 use super::filler::append_noops;
+use super::leaders::{ELECTION_MAX, leader};
 use super::schedule::Random;
 use crate::cluster::{Cluster, wait_until};
 use crate::nemesis::Injector;

@@ -12,7 +12,6 @@ mod registry;
 pub mod schedule;
 
 mod backup;
-mod broken_snapshot;
 mod clock;
 mod crash;
 mod delay;
@@ -22,7 +21,9 @@ mod drain;
 mod false_refusal;
 mod filler;
 mod foreign_node;
+mod interrupted_snapshot;
 mod join;
+mod leaders;
 mod leave;
 mod links;
 mod long_tail;
@@ -109,5 +110,5 @@ faults! {
     "long_tail" LongTail in long_tail: Once,
     "remove_with_hung_disks" RemoveWithHungDisks in leave: Once,
     "stall_reads" StallReads in stall_reads: Once,
-    "broken_snapshot" BrokenSnapshot in broken_snapshot: Once,
+    "interrupted_snapshot" InterruptedSnapshot in interrupted_snapshot: Once,
 }

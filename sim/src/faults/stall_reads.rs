@@ -8,8 +8,8 @@ use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
 use super::Inject;
-use super::deposed_leader::{ELECTION_MAX, leader, leader_and_follower};
 use super::filler::append_noops;
+use super::leaders::{ELECTION_MAX, leader, leader_and_follower};
 use super::schedule::Random;
 use crate::cluster::{Cluster, wait_until};
 use crate::nemesis::{Injector, ms};

@@ -5,7 +5,7 @@
 //! take locks, because a node can refuse a held lock without asking the log. It holds them only for a moment, so it
 //! hides no failure, and the nemesis never cuts it off.
 //!
-//! Most leases end before another leader is elected, and then the old leader has nothing outdated to say. So in some
+//! Most leases end before another leader is elected, so a deposed leader has no outdated holder to report. In some
 //! runs, the first watcher has a lock of its own with a long lease, and often replaces the hold.
 
 use std::sync::Arc;
@@ -36,7 +36,9 @@ const TTL_MS: u64 = 30;
 /// The name of its own lock, and the lease, which is longer than an election.
 const OWN_LOCK: &str = "own";
 const OWN_TTL_MS: u64 = 4_000;
-/// How often it replaces the hold of its own lock after a node has named it, in percent.
+/// How often it asks for its own lock, in percent.
+const OWN_PERCENT: u32 = 50;
+/// The percentage of `Busy` replies after which it replaces the hold of its own lock.
 const REPLACE_PERCENT: u32 = 25;
 
 struct Watcher {
@@ -53,7 +55,7 @@ pub async fn watch(common: Arc<Common>, number: u64, mut stopped: watch::Receive
     let has_own_lock = number == 0 && watcher.common.setting.load.watcher_has_lock;
     while !*stopped.borrow() {
         for endpoint in watcher.common.setting.endpoints.clone() {
-            match has_own_lock && watcher.rng.random_bool(0.5) {
+            match has_own_lock && watcher.rng.random_range(0..100) < OWN_PERCENT {
                 true => watcher.try_own_lock(&endpoint).await,
                 false => watcher.ask(&endpoint).await,
             }
@@ -96,18 +98,18 @@ impl Watcher {
             .recorder
             .note(if answer.is_ok() { "watched" } else { "watch_failed" });
         if matches!(answer, Ok(Outcome::Locked { .. })) {
-            let unlock = Command::Unlock {
+            let release = Command::Unlock {
                 resource: wanted.resource,
                 owner: wanted.owner,
                 hold: HoldId::Acquisition(wanted.acquisition),
             };
             // Without a reply, the lock ends with its lease.
-            let _ = self.send(endpoint, Request::Command(unlock)).await;
+            let _ = self.send(endpoint, Request::Command(release)).await;
         }
     }
 
-    /// Only a node that has just answered gets the unlock. In the log of a deposed leader, it would keep that leader
-    /// from answering by itself.
+    /// Requests its own lock, and sometimes replaces the hold. The unlock is sent only after `Busy`: a pending unlock
+    /// would stop a deposed leader from answering without its log.
     async fn try_own_lock(&mut self, endpoint: &str) {
         let resource = Resource::new(OWN_LOCK).expect("it is short");
         let wanted = self.new_request(resource.clone(), OWN_TTL_MS);

@@ -10,18 +10,18 @@ use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
 use super::Inject;
-use super::deposed_leader::{leader, leader_and_follower};
 use super::filler::{append_noops, take_large_lock};
+use super::leaders::{leader, leader_and_follower};
 use super::schedule::Random;
 use crate::cluster::{Cluster, wait_until};
 use crate::nemesis::Injector;
 use crate::world::true_sleep;
 
-/// The leader appends this many entries, and pauses, until it has compacted its log.
+/// The entries in one round, and the pause between two rounds.
 const ENTRIES: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(200);
-/// After this many pauses, the fault goes on without a snapshot.
-const PAUSES_MAX: u32 = 20;
+/// After this many rounds, the fault goes on without a snapshot.
+const ROUNDS_MAX: u32 = 20;
 /// The delay of the follower's requests, so that the link is cut before the next rows are sent.
 const REQUEST_DELAY: Duration = Duration::from_millis(30);
 /// Maximum time until the follower has the first rows.
@@ -32,11 +32,11 @@ const DOWN: Duration = Duration::from_millis(10);
 /// A follower of `partition` is cut off until it needs a snapshot. When it has the first rows, it is cut off again,
 /// until the state has changed and the leader has crashed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct BrokenSnapshot {
+pub struct InterruptedSnapshot {
     partition: u32,
 }
 
-impl BrokenSnapshot {
+impl InterruptedSnapshot {
     pub fn draw(random: &mut Random<'_>) -> Self {
         Self {
             partition: random.rng.random_range(0..random.options.partitions),
@@ -50,7 +50,7 @@ impl BrokenSnapshot {
         Some((node, status.replica(PartitionId(self.partition))?.clone()))
     }
 
-    /// Makes the state large, and appends entries until the leader has removed all that it has now.
+    /// Makes the state large, and appends entries until the leader has compacted its log beyond its present end.
     async fn compact(&self, cluster: &Cluster) {
         let Some((node, before)) = self.leading(cluster) else {
             return;
@@ -58,7 +58,7 @@ impl BrokenSnapshot {
         for prefix in ["large-a", "large-b"] {
             take_large_lock(cluster, self.partition, node, prefix);
         }
-        for _ in 0..PAUSES_MAX {
+        for _ in 0..ROUNDS_MAX {
             match self.leading(cluster) {
                 Some((_, now)) if now.base > before.last => return,
                 Some((node, _)) => append_noops(cluster, self.partition, node, ENTRIES).await,
@@ -80,7 +80,7 @@ impl BrokenSnapshot {
     }
 }
 
-impl Inject for BrokenSnapshot {
+impl Inject for InterruptedSnapshot {
     fn partition(&self) -> Option<u32> {
         Some(self.partition)
     }
@@ -92,7 +92,7 @@ impl Inject for BrokenSnapshot {
         };
         let from_peers = injector.from_peers(follower);
         injector.cut_during(from_peers.clone(), self.compact(cluster)).await;
-        let requests = || cluster.recorder().further_rows_requests(follower, self.partition);
+        let requests = || cluster.recorder().snapshot_continuations(follower, self.partition);
         let before = requests();
         let mut has_rows = false;
         let first_rows = async { has_rows = wait_until(FIRST_ROWS_MAX, || requests() > before).await };
