@@ -84,12 +84,14 @@ impl Repetition<'_> {
         session.map_or(0, |_| longer_by(&self.wanted.info, self.info))
     }
 
-    /// Whether the end of the old hold or place frees the memory for a new one. A lock delay keeps that memory. And a
-    /// request without an acquisition does not replace a hold that has one: both may be repeated.
+    /// Whether the end of the old hold or place frees the memory for a new one, and the end of that for the next.
+    /// A lock delay keeps that memory. And a request without an acquisition does not replace a hold that has one: both
+    /// may be repeated.
     #[must_use]
     pub fn fits_in_old(&self) -> bool {
         let is_same = self.wanted.acquisition == self.acquisition || self.wanted.owner.session().is_some();
-        is_same && self.lock_delay_ms == 0 && longer_by(&self.wanted.info, self.info) == 0
+        let has_delay = self.lock_delay_ms > 0 || self.wanted.lock_delay_ms > 0;
+        is_same && !has_delay && longer_by(&self.wanted.info, self.info) == 0
     }
 
     /// Whether `command` may end the old hold or place, or its session.

@@ -126,16 +126,22 @@ fn a_repetition_with_a_lock_delay_needs_free_memory_if_its_hold_may_end_first() 
     }
 }
 
-/// Symptom: after an unlock, two repetitions of one hold, with and without its acquisition, got two holds.
+/// Symptom: after an unlock, two repetitions of one hold, with and without its acquisition, got two holds. And a
+/// repetition with a lock delay left a lost hold behind.
 #[test]
-fn a_repetition_without_the_acquisition_needs_free_memory_after_an_unlock() {
+fn a_repetition_that_differs_from_its_hold_needs_free_memory_after_an_unlock() {
     let machine = machine_with(&[with_info(0)]);
-    let request = Command::Lock(Acquire {
+    let without_acquisition = Acquire {
         acquisition: AcquisitionId::default(),
         ..with_info(0)
-    });
-    let is_accepted = |earlier: &[Command]| reserved(&*machine, LogTime(0), earlier, &request).is_some();
-    assert!(is_accepted(&[]) && !is_accepted(&[unlock(with_info(0), HoldId::Any)]));
+    };
+    for request in [without_acquisition, with_delay("alice"), with_info(1)].map(Command::Lock) {
+        let is_accepted = |earlier: &[Command]| reserved(&*machine, LogTime(0), earlier, &request).is_some();
+        assert!(
+            is_accepted(&[]) && !is_accepted(&[unlock(with_info(0), HoldId::Any)]),
+            "{request:?}"
+        );
+    }
 }
 
 #[test]
