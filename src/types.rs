@@ -349,8 +349,8 @@ pub enum InvalidInput {
 pub enum Full {
     /// The memory limit for all held locks, in bytes.
     #[error(
-        "cannot grant a new lock: the held locks have reached the memory limit of {0} bytes at the leader; release locks, use shorter leases, or raise \
-         --state-bytes-max on every node"
+        "no room for a new lock or longer information: locks and pending requests have reached the memory limit of {0} bytes at the leader. Holders \
+         keep their locks. Release locks, use shorter leases or information, or raise --state-bytes-max on every node"
     )]
     Node(u64),
     /// The limit of locks for one owner.
