@@ -51,17 +51,20 @@ fn everything_after_the_dashes_belongs_to_the_command() {
 #[test]
 fn a_mistake_around_the_dashes_gets_a_tip() {
     for (line, tip) in [
-        ("kapu lock a true", "put `--` before the command"),
+        ("kapu lock a true", "the command must come last, after `--`"),
         ("kapu lock a ls -l", "put `--` before the command"),
         ("kapu elect a ls -l", "put `--` before the command"),
         ("kapu lock -n a -- true", "for `flock -n`, use `--wait 0s`"),
         ("kapu lock a --wiat 1s -- true", "a similar argument exists: '--wait'"),
-        ("kapu get -a", "use '-- -a'"),
     ] {
         let message = refused(line);
         assert!(message.contains(tip), "{line}: {message}");
-        assert!(!message.contains("'-- -n'"), "{line}: {message}");
+        assert!(!message.contains("use '-- "), "{line}: {message}");
     }
+    assert!(
+        refused("kapu get -a").contains("use '-- -a'"),
+        "a name may begin with a dash"
+    );
 }
 
 #[test]

@@ -4,12 +4,13 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 const DASHES: &str = "put `--` before the command";
 
-/// Options of `flock`, and their names in `kapu lock`.
-const OF_FLOCK: [(&str, &str); 4] = [
-    ("-n", "--wait 0s"),
-    ("--nonblock", "--wait 0s"),
-    ("-w", "--wait TIME"),
-    ("-s", "--shared"),
+/// Options of `flock`, and what to write in `kapu lock`.
+const OF_FLOCK: [(&[&str], &str); 5] = [
+    (&["-n", "--nb", "--nonblock"], "use `--wait 0s`"),
+    (&["-w"], "use `--wait 5s` or `--wait forever`"),
+    (&["-s"], "use `--shared`"),
+    (&["-x", "-e", "--exclusive"], "no option is needed"),
+    (&["-c"], "use `-- sh -c COMMAND`"),
 ];
 
 /// Adds a tip to `error`. It replaces clap's tip to write `-- -n`, which would run `-n` as the command.
@@ -18,14 +19,15 @@ pub fn add(mut error: clap::Error) -> clap::Error {
     let (usage, argument) = (text(ContextKind::Usage), text(ContextKind::InvalidArg));
     let of_flock = OF_FLOCK
         .iter()
-        .find(|(other, _)| *other == argument && usage.contains(" lock "));
-    let is_misspelt = error.get(ContextKind::SuggestedArg).is_some();
+        .find(|(names, _)| names.contains(&argument.as_str()) && usage.contains(" lock "));
     let tip = match (error.kind(), of_flock) {
-        (ErrorKind::MissingRequiredArgument, _) if argument.contains("<CMD>") => DASHES.to_owned(),
-        (ErrorKind::UnknownArgument, Some((_, own))) => {
-            format!("for `flock {argument}`, use `{own}`. If this option belongs to your command, {DASHES}")
+        (ErrorKind::MissingRequiredArgument, _) if argument.contains("<CMD>") => {
+            "the command must come last, after `--`".to_owned()
         }
-        (ErrorKind::UnknownArgument, None) if usage.contains("-- <CMD>") && !is_misspelt => {
+        (ErrorKind::UnknownArgument, Some((_, own))) => {
+            format!("for `flock {argument}`, {own}. If this option belongs to your command, {DASHES}")
+        }
+        (ErrorKind::UnknownArgument, None) if usage.contains("-- <CMD>") => {
             format!("if this option belongs to your command, {DASHES}")
         }
         _ => return error,
