@@ -4,14 +4,12 @@
 
 use std::time::Duration;
 
-use kapu::status::PartitionStatus;
-use kapu::types::PartitionId;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
 use super::Inject;
 use super::filler::{append_noops, take_large_lock};
-use super::leaders::{leader, leader_and_follower};
+use super::leaders::{leader, leader_and_follower, leading_replica};
 use super::schedule::Random;
 use crate::cluster::{Cluster, wait_until};
 use crate::nemesis::Injector;
@@ -43,23 +41,16 @@ impl InterruptedSnapshot {
         }
     }
 
-    /// The leader, and the status of its replica.
-    fn leading(&self, cluster: &Cluster) -> Option<(u64, PartitionStatus)> {
-        let (node, _) = leader(cluster, self.partition)?;
-        let status = cluster.status(node)?;
-        Some((node, status.replica(PartitionId(self.partition))?.clone()))
-    }
-
     /// Makes the state large, and appends entries until the leader has compacted its log beyond its present end.
     async fn compact(&self, cluster: &Cluster) {
-        let Some((node, before)) = self.leading(cluster) else {
+        let Some((node, before)) = leading_replica(cluster, self.partition) else {
             return;
         };
         for prefix in ["large-a", "large-b"] {
             take_large_lock(cluster, self.partition, node, prefix);
         }
         for _ in 0..ROUNDS_MAX {
-            match self.leading(cluster) {
+            match leading_replica(cluster, self.partition) {
                 Some((_, now)) if now.base > before.last => return,
                 Some((node, _)) => append_noops(cluster, self.partition, node, ENTRIES).await,
                 None => {}

@@ -120,10 +120,9 @@ impl Repetition<'_> {
                 return false;
             }
         };
-        let is_named = match hold {
-            HoldId::Any => true,
-            HoldId::Token(token) => self.fencing_token.map_or(token > self.last_token, |own| token == own),
-            HoldId::Acquisition(acquisition) => acquisition == self.acquisition,
+        let is_named = match (self.fencing_token, hold) {
+            (None, HoldId::Token(token)) => token > self.last_token,
+            (token, hold) => hold.names(token.unwrap_or_default(), self.acquisition),
         };
         let is_own = *resource == self.wanted.resource && owner.is_none_or(|owner| *owner == self.wanted.owner);
         (is_own && is_named) || self.wanted.owner.session() == Some(resource.as_str())
