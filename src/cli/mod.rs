@@ -47,6 +47,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser, Subcommand};
 
 use crate::cli::exit::{Exit, Failure};
@@ -312,7 +313,7 @@ owner first, if you can.")]
 pub fn main() -> ExitCode {
     fail_stop::print_panics();
     signals::unblock_all();
-    let cli = match parse(std::env::args_os()) {
+    let cli = match parse(std::env::args_os().collect::<Vec<_>>().iter()) {
         Ok(cli) => cli,
         Err(error) => {
             // An error means that stdout is closed; this is ignored.
@@ -329,8 +330,11 @@ pub fn main() -> ExitCode {
     exit.into()
 }
 
-fn parse(arguments: impl Iterator<Item: Into<OsString> + Clone>) -> Result<Cli, clap::Error> {
-    Cli::try_parse_from(arguments).map_err(tips::add)
+fn parse(arguments: impl Iterator<Item: Into<OsString> + Clone> + Clone) -> Result<Cli, clap::Error> {
+    Cli::try_parse_from(arguments.clone()).map_err(|error| match error.kind() {
+        ErrorKind::DisplayHelp => tips::for_help_of_command(Cli::command(), arguments).unwrap_or(error),
+        _ => tips::add(error),
+    })
 }
 
 fn run(cli: Cli) -> Result<Exit, Failure> {

@@ -1,7 +1,5 @@
 //! Tests of the argument parser.
 
-use clap::error::ErrorKind;
-
 use super::*;
 use crate::limits;
 
@@ -65,6 +63,28 @@ fn a_mistake_around_the_dashes_gets_a_tip() {
         refused("kapu get -a").contains("use '-- -a'"),
         "a name may begin with a dash"
     );
+}
+
+/// Symptom: `kapu lock a df -h` printed the help of kapu and exited with 0, although `df` had not run.
+#[test]
+fn an_option_of_the_command_does_not_ask_for_help() {
+    for line in [
+        "kapu lock a df -h",
+        "kapu lock a --ttl 1m du -h .",
+        "kapu elect a df -h",
+    ] {
+        assert!(parse(line).unwrap_err().use_stderr(), "{line}");
+        assert!(refused(line).contains("put `--` before the command"), "{line}");
+    }
+    for line in [
+        "kapu -h lock a b",
+        "kapu lock -h",
+        "kapu lock a --ttl 1m --help",
+        "kapu help lock",
+        "kapu get a -h",
+    ] {
+        assert_eq!(parse(line).unwrap_err().kind(), ErrorKind::DisplayHelp, "{line}");
+    }
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Tips for common mistakes in a command line that ends with `-- <CMD>...`.
 
+use std::ffi::OsString;
+
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 const DASHES: &str = "put `--` before the command";
@@ -34,4 +36,15 @@ pub fn add(mut error: clap::Error) -> clap::Error {
     };
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     error
+}
+
+/// The error for a line such as `kapu lock a df -h`. The help would end with the exit code 0, as if `df` had run.
+pub fn for_help_of_command(
+    cli: clap::Command,
+    arguments: impl Iterator<Item: Into<OsString> + Clone> + Clone,
+) -> Option<clap::Error> {
+    let cli = cli.mut_subcommand("lock", |lock| lock.disable_help_flag(true));
+    let before_help = cli.clone().ignore_errors(true).try_get_matches_from(arguments.clone());
+    let names = before_help.ok()?.subcommand_matches("lock")?.get_raw("names")?.len();
+    cli.try_get_matches_from(arguments).err().filter(|_| names > 1).map(add)
 }
