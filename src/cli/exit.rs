@@ -22,13 +22,14 @@ pub enum Exit {
     No,
     /// 2: the arguments or the settings are invalid. No request was sent.
     Usage,
-    /// 69: no node was reachable within `--timeout`, or the cluster was overloaded. The request did not take effect.
+    /// 69: no node was reachable within `--timeout`, the cluster was overloaded, or one of its limits is reached. The
+    /// request did not take effect.
     Unreachable,
     /// 70: the request was sent, and it is not known whether, or when, it takes effect.
     Unknown,
     /// 74: a running node failed.
     NodeFailed,
-    /// 75: the lock was not acquired within `--wait`.
+    /// 75: the lock was not free within `--wait`.
     NotHad,
     /// 76: the lock was lost while the command ran; the command was stopped.
     LockLost,
@@ -125,14 +126,12 @@ impl From<FileError> for Failure {
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
         let exit = match error {
-            ClientError::Unreachable { .. } | ClientError::NoLeader { .. } | ClientError::Overloaded { .. } => {
-                Exit::Unreachable
-            }
+            ClientError::Unreachable { .. }
+            | ClientError::NoLeader { .. }
+            | ClientError::Overloaded { .. }
+            | ClientError::Full(_) => Exit::Unreachable,
             ClientError::Busy { .. } => Exit::NotHad,
-            ClientError::Full(_)
-            | ClientError::NoSession(_)
-            | ClientError::Compacted
-            | ClientError::PartitionsChanged => Exit::No,
+            ClientError::NoSession(_) | ClientError::Compacted | ClientError::PartitionsChanged => Exit::No,
             ClientError::WhichCluster(_) => Exit::Usage,
             ClientError::Unknown { .. } => Exit::Unknown,
             ClientError::Denied(_) => Exit::Denied,

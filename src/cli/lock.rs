@@ -144,8 +144,6 @@ pub async fn run(args: LockArgs, client: &Client) -> Result<Exit, Failure> {
         Ok(None) if args.quiet => return Ok(Exit::NotHad),
         Ok(None) => not_had(&args, client).await,
         Err(error @ ClientError::Unknown { .. }) => return Err(unknown_result(&args, &owner, error)),
-        // A limit of the cluster is reached, so the command does not get the lock.
-        Err(ClientError::Full(full)) => Failure::new(Exit::NotHad, full),
         Err(error) => error.into(),
     };
     warning_about_lost_attempt(client, &owner).iter().for_each(note);

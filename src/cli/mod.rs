@@ -60,10 +60,10 @@ use crate::security::{Credentials, NODE_NAME_DEFAULT, Tls};
 use crate::trace::{self, Trace};
 
 const EXIT_CODES: &str = "Exit codes:
-  0 success, yes          1 no, or could not start   2 invalid arguments
-  69 not reachable        70 outcome not known       74 the node failed
-  75 lock not acquired    76 lock lost               77 not permitted
-  78 the node needs an operator   124 stopped by --at-most    126, 127 command cannot run
+  0 success, yes                1 no, or could not start   2 invalid arguments
+  69 not reachable, or full     70 outcome not known       74 the node failed
+  75 lock not free              76 lock lost               77 not permitted
+  78 the node needs an operator 124 stopped by --at-most   126, 127 command cannot run
   `lock`, `elect` and `dev` exit with the code of their command.
 
 Start a cluster on this machine and run a command under a lock:
@@ -206,8 +206,9 @@ Also use this for a damaged single node, if the error of `kapu serve` recommends
 The command gets KAPU_RESOURCE, KAPU_OWNER, KAPU_FENCING_TOKEN and KAPU_SLOT as variables. With
 several locks, all except KAPU_OWNER are lists in the order as typed, with spaces.
 If a lock is lost, the command receives SIGTERM immediately, and SIGKILL after --grace.
-Exits with the code of the command, with 75 if the lock was not acquired in time, with 76 if
-it was lost, and with 130 or 143 after Ctrl-C or SIGTERM during the wait.")]
+Exits with the code of the command, with 75 if the lock was not free in time, with 69 if the
+cluster is not reachable or has reached a limit, with 76 if the lock was lost, and with 130 or
+143 after Ctrl-C or SIGTERM during the wait.")]
     Lock(lock::LockArgs),
     /// Elect one machine of a group, and run a command there
     #[command(after_help = "Example, on each of several machines:

@@ -7,10 +7,12 @@ mod admission;
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::audit;
+use super::limit_warnings::LimitWarnings;
 use super::metrics::TableMetrics;
 use super::owners::Owners;
 use crate::clock::millis;
@@ -51,6 +53,8 @@ pub struct Limits {
     pub session_locks_max: usize,
     /// The number of locks of each owner in all partitions of this node, if that is limited.
     pub owners: Option<Owners>,
+    /// `None` if no limit can be reached.
+    pub warnings: Option<Arc<LimitWarnings>>,
     /// A newer command stops the node, as it would stop a version with this level.
     pub level: FeatureLevel,
 }
@@ -203,7 +207,11 @@ impl StateMachine for LockMachine {
             earlier,
             bytes_left,
         };
-        admission.check(command)
+        admission.check(command).inspect_err(|full| {
+            if let Some(warnings) = &self.limits.warnings {
+                warnings.report(*full, || decode(command));
+            }
+        })
     }
 
     /// Requests for a lock that has no room for them.

@@ -7,6 +7,7 @@ mod audit;
 mod forward;
 mod handle;
 mod keep_alive;
+mod limit_warnings;
 mod machine;
 mod metrics;
 mod owners;
@@ -26,6 +27,7 @@ use crate::machine::NewMachine;
 use crate::metrics::Metrics;
 use crate::node::{Node, NodeBuilder, StartError};
 use crate::types::{FeatureLevel, FencingToken};
+use limit_warnings::LimitWarnings;
 use machine::{Limits, LockMachine};
 use metrics::TableMetrics;
 use owners::Owners;
@@ -38,6 +40,7 @@ pub fn machines(first_token: FencingToken) -> NewMachine {
         waiters_max: NonZeroUsize::MAX,
         session_locks_max: usize::MAX,
         owners: None,
+        warnings: None,
         level: FeatureLevel::CURRENT,
     };
     Arc::new(move |partition| Box::new(LockMachine::new(partition, limits.clone(), first_token, None)))
@@ -51,6 +54,7 @@ pub fn builder(env: Env, config: NodeConfig, first_token: FencingToken) -> NodeB
         waiters_max: config.lock_waiters_max,
         session_locks_max: config.session_locks_max,
         owners: config.owner_locks_max.map(Owners::new),
+        warnings: Some(Arc::new(LimitWarnings::new(Arc::clone(&env.clock)))),
         level: config.level,
     };
     let metrics = config.has_metrics.then(Arc::<Metrics>::default);

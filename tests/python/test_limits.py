@@ -44,6 +44,21 @@ def test_sessions_of_an_owner_and_locks_of_a_session(node):
     assert [lock(node, name, ".session/0/0").status_code for name in "cde"] == [200, 200, 429]
 
 
+def test_a_limit_is_neither_silent_nor_a_busy_lock(tmp_path):
+    """Symptom: no machine ran a job, but each got the exit code for "another one runs it", and the log was empty."""
+    with Cluster(tmp_path, ["--state-bytes-max", 2048, "--owner-locks-max", 1], partitions=1) as cluster:
+        node = cluster.nodes[0]
+        flags = ["--endpoints", node.address, "--info", "x" * 4000]
+        assert "--state-bytes-max" in kapu("try-lock", "a\nb", *flags, code=69)
+        assert "--state-bytes-max" in kapu("lock", "c", *flags, "--quiet", "--at-least", "1m", "--", "true", code=69)
+        assert [lock(node, name).status_code for name in "de"] == [200, 429]
+        # One limit does not hide another.
+        node.logs("--owner-locks-max")
+        warnings = [line for line in node.log.read_text().splitlines() if "refusing a request" in line]
+        assert len(warnings) == 2, warnings
+        assert '"a\\nb"' in warnings[0] and "--state-bytes-max" in warnings[0]
+
+
 @pytest.mark.parametrize("flag", ["--permits-max", "--info-bytes-max", "--session-locks-max"])
 def test_a_setting_cannot_raise_a_fixed_limit(tmp_path, flag):
     for value in 0, 4097:

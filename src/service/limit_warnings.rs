@@ -1,0 +1,46 @@
+//! Tells the operator that a limit is reached. The clients that get the error may not show it to anybody.
+
+use std::sync::Arc;
+
+use crate::clock::Clock;
+use crate::lock::Command;
+use crate::types::Full;
+use crate::warning::RareWarning;
+
+/// The warnings of all partitions of a node. Each limit has its own, so that one does not hide another.
+pub struct LimitWarnings {
+    clock: Arc<dyn Clock>,
+    memory: RareWarning,
+    owner: RareWarning,
+    session: RareWarning,
+    line: RareWarning,
+}
+
+impl LimitWarnings {
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
+        Self {
+            clock,
+            memory: RareWarning::default(),
+            owner: RareWarning::default(),
+            session: RareWarning::default(),
+            line: RareWarning::default(),
+        }
+    }
+
+    /// Logs that a command was refused, unless the last warning for that limit is recent.
+    pub fn report(&self, full: Full, command: impl FnOnce() -> Option<Command>) {
+        let warning = match full {
+            Full::Node(_) => &self.memory,
+            Full::Owner(_) => &self.owner,
+            Full::Session(_) => &self.session,
+            Full::Line(_) => &self.line,
+            Full::Watchers(_) => return,
+        };
+        if warning.try_acquire(&*self.clock)
+            && let Some(command) = command()
+        {
+            let name = command.resource().as_str();
+            tracing::warn!("refusing a request for {name:?}, and perhaps others: {full}");
+        }
+    }
+}
