@@ -3,6 +3,7 @@
 //! Flags, `KAPU_*` variables and the TOML file have the same settings. A flag overrides a variable, a variable
 //! overrides the file, and the file overrides the default. [`crate::config`] validates the values.
 
+mod limit;
 mod peers;
 
 use std::collections::BTreeMap;
@@ -94,25 +95,26 @@ pub struct Settings {
     #[arg(long, env = "KAPU_ELECTION_TIMEOUT", value_name = "TIME", value_parser = duration::parse, allow_hyphen_values = true)]
     #[serde(deserialize_with = "duration::deserialize_option")]
     pub election_timeout: Option<Duration>,
-    /// The memory limit for held locks and waiting clients on this node, in bytes; at the limit, no new ones are
-    /// accepted [default: 1073741824]
-    #[arg(long, env = "KAPU_STATE_BYTES_MAX", value_name = "BYTES", value_parser = parse_bytes)]
+    /// The memory limit for held locks and waiting clients on this node, such as 256MiB; at the limit, new ones and
+    /// longer information are refused [default: 1GiB]
+    #[arg(long, env = "KAPU_STATE_BYTES_MAX", value_name = "SIZE", value_parser = limit::parse_size)]
+    #[serde(deserialize_with = "limit::size")]
     pub state_bytes_max: Option<usize>,
     /// The maximum number of locks that an owner holds or waits for in the partitions of one node; not for leases of
     /// etcd, which have their own limit [default: no limit]
     #[arg(long, env = "KAPU_OWNER_LOCKS_MAX", value_name = "N")]
     pub owner_locks_max: Option<u64>,
     /// The maximum number of clients that wait for the same lock [default: 65536]
-    #[arg(long, env = "KAPU_LOCK_WAITERS_MAX", value_name = "N", value_parser = parse_limit)]
-    #[serde(deserialize_with = "limit")]
+    #[arg(long, env = "KAPU_LOCK_WAITERS_MAX", value_name = "N", value_parser = limit::parse_count)]
+    #[serde(deserialize_with = "limit::count")]
     pub lock_waiters_max: Option<NonZeroUsize>,
     /// The maximum number of clients that watch the locks of a partition [default: 4096]
     #[arg(long, env = "KAPU_WATCHERS_MAX", value_name = "N")]
     pub watchers_max: Option<usize>,
     /// The maximum number of open gRPC streams of all clients of this node; each takes 16 to 100 KiB. One connection
     /// can use at most half of the limit. Its first 8 streams are accepted even above the limit [default: 65536]
-    #[arg(long, env = "KAPU_STREAMS_MAX", value_name = "N", value_parser = parse_limit)]
-    #[serde(deserialize_with = "limit")]
+    #[arg(long, env = "KAPU_STREAMS_MAX", value_name = "N", value_parser = limit::parse_count)]
+    #[serde(deserialize_with = "limit::count")]
     pub streams_max: Option<NonZeroUsize>,
     /// The maximum number of locks of a session, or of a lease of etcd, in one partition: 1 to 4096. A lease also
     /// needs one for each other partition that it has used, so choose more than --partitions [default: 4096]
@@ -439,21 +441,6 @@ const fn check_threads(threads: usize) -> Result<usize, ConfigError> {
         1..=limits::THREADS_MAX => Ok(threads),
         _ => Err(ConfigError::Threads(threads)),
     }
-}
-
-fn parse_bytes(text: &str) -> Result<usize, &'static str> {
-    text.parse()
-        .map_err(|_| "give a number of bytes without a unit, such as 1073741824 for 1 GiB")
-}
-
-fn parse_limit(text: &str) -> Result<NonZeroUsize, &'static str> {
-    text.parse()
-        .map_err(|_| "give a whole number of at least 1; this limit cannot be turned off")
-}
-
-fn limit<'de, D: Deserializer<'de>>(source: D) -> Result<Option<NonZeroUsize>, D::Error> {
-    let number = i64::deserialize(source)?;
-    parse_limit(&number.to_string()).map(Some).map_err(de::Error::custom)
 }
 
 /// One thread on small machines, where more threads would only compete; else one per core, up to the number that still

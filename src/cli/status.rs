@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use serde::Serialize;
 
 use crate::cli::advice;
@@ -372,11 +373,10 @@ impl NodeRow {
         }
     }
 
-    /// The memory of held locks and its limit, in MiB.
+    /// The memory of held locks and its limit.
     fn memory(&self) -> String {
-        const MIB: u64 = 1024 * 1024;
         match (self.state_bytes, self.state_bytes_max) {
-            (Some(bytes), Some(max)) => format!("{:.1} of {} MiB", bytes as f64 / MIB as f64, max / MIB),
+            (Some(bytes), Some(max)) => format!("{} of {}", ByteSize(bytes), ByteSize(max)),
             _ => "-".to_owned(),
         }
     }

@@ -46,7 +46,7 @@ def test_sessions_of_an_owner_and_locks_of_a_session(node):
 
 def test_a_limit_is_neither_silent_nor_a_busy_lock(tmp_path):
     """Symptom: no machine ran a job, but each got the exit code for "another one runs it", and the log was empty."""
-    with Cluster(tmp_path, ["--state-bytes-max", 2048, "--owner-locks-max", 1], partitions=1) as cluster:
+    with Cluster(tmp_path, ["--state-bytes-max", "2KiB", "--owner-locks-max", 1], partitions=1) as cluster:
         node = cluster.nodes[0]
         flags = ["--endpoints", node.address, "--info", "x" * 4000]
         assert "--state-bytes-max" in kapu("try-lock", "a\nb", *flags, code=69)
@@ -65,7 +65,7 @@ def test_a_setting_cannot_raise_a_fixed_limit(tmp_path, flag):
         assert f"{flag} is {value}; give 1 to" in kapu("serve", "--data-dir", tmp_path, flag, value, code=2)
 
 
-@pytest.mark.parametrize("flag", ["--streams-max", "--lock-waiters-max"])
+@pytest.mark.parametrize("flag", ["--streams-max", "--lock-waiters-max", "--state-bytes-max"])
 def test_zero_does_not_turn_a_limit_off(tmp_path, flag):
     assert "cannot be turned off" in kapu("serve", "--data-dir", tmp_path, flag, 0, code=2)
 

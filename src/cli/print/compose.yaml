@@ -28,7 +28,7 @@ x-settings: &settings
   KAPU_PEER_LISTEN: 0.0.0.0:2071
   KAPU_TLS_DIR: /etc/kapu/tls
   KAPU_ACCESS: /etc/kapu/access/access.toml
-  KAPU_STATE_BYTES_MAX: "268435456" # mem_limit should be four times this value, plus 512 MiB
+  KAPU_STATE_BYTES_MAX: 256MiB # mem_limit should be four times this value, plus 512 MiB
 
 services:
   kapu-1:

@@ -126,7 +126,7 @@ spec:
             - {name: KAPU_ACCESS, value: /etc/kapu/access/access.toml}
             - {name: KAPU_OPEN_PROBES, value: "true"}
             # The memory limit should be four times this value, plus 512 MiB for clients that hang.
-            - {name: KAPU_STATE_BYTES_MAX, value: "268435456"}
+            - {name: KAPU_STATE_BYTES_MAX, value: 256MiB}
           ports:
             - {name: clients, containerPort: 2070}
             - {name: peers, containerPort: 2071}

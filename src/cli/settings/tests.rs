@@ -47,6 +47,23 @@ fn a_file_may_set_everything() {
 }
 
 #[test]
+fn the_memory_limit_is_a_number_of_bytes_or_has_a_unit() {
+    let read = |value| Settings::from_toml(&format!("state_bytes_max = {value}"));
+    for (value, bytes) in [
+        ("4000", 4000),
+        ("'4000'", 4000),
+        ("'256Mi'", 256 << 20),
+        ("'1.5 GiB'", 3 << 29),
+        ("'2MB'", 2_000_000),
+    ] {
+        assert_eq!(read(value).unwrap().state_bytes_max, Some(bytes), "{value}");
+    }
+    for value in ["0", "-1", "1.5", "true", "''", "'1G'", "'0GiB'", "'much'"] {
+        assert!(read(value).unwrap_err().message.contains("such as 256MiB"), "{value}");
+    }
+}
+
+#[test]
 fn a_list_reads_the_same_in_all_forms() {
     let list = Settings::from_toml("peers = \"1=a:1, 2=b:2\"").unwrap();
     for other in ["[peers]\n1 = \"a:1\"\n2 = \"b:2\"", "peers = [\"1=a:1\", \"2=b:2\"]"] {

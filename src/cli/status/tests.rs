@@ -26,10 +26,10 @@ fn the_text_lists_every_node_and_every_replica() {
 cluster kapu: 2 of 2 partitions have a leader
 cluster id 0000000000000005, revision 8 of the cluster map, feature level 1, replication 3
 
-NODE  ADDRESS  VERSION  LOCK MEMORY      STATE
-1     h1:1     0.1.0    2.9 of 1024 MiB  up
-2     h2:1     0.1.0    2.9 of 1024 MiB  up
-3     h3:1     -        -                not reachable: connection refused
+NODE  ADDRESS  VERSION  LOCK MEMORY         STATE
+1     h1:1     0.1.0    2.9 MiB of 1.0 GiB  up
+2     h2:1     0.1.0    2.9 MiB of 1.0 GiB  up
+3     h3:1     -        -                   not reachable: connection refused
 
 PARTITION  NODE  ROLE      LEADER  TERM  LAST  COMMIT  APPLIED  DURABLE  APPLIED AT
 0          1     leader    1       2     9     8       7        9        2026-11-26T10:00:00.123Z+7
