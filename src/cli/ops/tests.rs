@@ -317,9 +317,11 @@ async fn a_failed_wait_is_unknown_if_an_earlier_attempt_was_lost() {
     for (first, is_lost) in [(RequestError::Unknown("lost"), true), (RequestError::Expired, false)] {
         let (_, client) = scripted_with_errors(vec![Err(first), Ok(Outcome::Busy(holder()))]);
         client.request(wanted().into()).await.unwrap();
-        let last = client.request(wanted().into()).await.map(Some);
-        assert!(last.as_ref().is_err_and(ClientError::is_definite));
-        assert_eq!(finish_unlocks(&client, last).await.unwrap_err().is_definite(), !is_lost);
+        let failed = client.request(wanted().into()).await.map(Some);
+        for last in [failed, Err(Full::Node(1).into())] {
+            assert!(last.as_ref().is_err_and(ClientError::is_definite));
+            assert_eq!(finish_unlocks(&client, last).await.unwrap_err().is_definite(), !is_lost);
+        }
     }
 }
 
