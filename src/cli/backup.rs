@@ -207,7 +207,7 @@ async fn describe(client: &Client) -> Result<(BackupHeader, Vec<String>), Failur
     }
     let (endpoints, statuses): (_, Vec<_>) = statuses.into_iter().unzip();
     let newest = statuses.into_iter().max_by_key(|status| status.map_revision);
-    let newest = newest.ok_or_else(|| Failure::new(Exit::Unreachable, why))?;
+    let newest = newest.ok_or_else(|| Failure::new(Exit::Unavailable, why))?;
     let header = BackupHeader {
         created_at_ms: millis(SystemClock.wall()),
         partitions: u32::try_from(newest.partitions.len()).expect("at most PARTITIONS_MAX"),

@@ -24,13 +24,13 @@ pub enum Exit {
     Usage,
     /// 69: no node was reachable within `--timeout`, the cluster was overloaded, or one of its limits is reached. The
     /// request did not take effect.
-    Unreachable,
+    Unavailable,
     /// 70: the request was sent, and it is not known whether, or when, it takes effect.
     Unknown,
     /// 74: a running node failed.
     NodeFailed,
     /// 75: the lock was not free within `--wait`.
-    NotHad,
+    Busy,
     /// 76: the lock was lost while the command ran; the command was stopped.
     LockLost,
     /// 77: the cluster does not know the client, or the client lacks a permission.
@@ -58,10 +58,10 @@ impl Exit {
             Self::Yes => 0,
             Self::No => 1,
             Self::Usage => 2,
-            Self::Unreachable => 69,
+            Self::Unavailable => 69,
             Self::Unknown => 70,
             Self::NodeFailed => 74,
-            Self::NotHad => 75,
+            Self::Busy => 75,
             Self::LockLost => 76,
             Self::Denied => 77,
             Self::NeedsOperator => 78,
@@ -129,8 +129,8 @@ impl From<ClientError> for Failure {
             ClientError::Unreachable { .. }
             | ClientError::NoLeader { .. }
             | ClientError::Overloaded { .. }
-            | ClientError::Full(_) => Exit::Unreachable,
-            ClientError::Busy { .. } => Exit::NotHad,
+            | ClientError::Full(_) => Exit::Unavailable,
+            ClientError::Busy { .. } => Exit::Busy,
             ClientError::NoSession(_) | ClientError::Compacted | ClientError::PartitionsChanged => Exit::No,
             ClientError::WhichCluster(_) => Exit::Usage,
             ClientError::Unknown { .. } => Exit::Unknown,
@@ -170,10 +170,10 @@ mod tests {
             (Exit::Yes, 0),
             (Exit::No, 1),
             (Exit::Usage, 2),
-            (Exit::Unreachable, 69),
+            (Exit::Unavailable, 69),
             (Exit::Unknown, 70),
             (Exit::NodeFailed, 74),
-            (Exit::NotHad, 75),
+            (Exit::Busy, 75),
             (Exit::LockLost, 76),
             (Exit::NeedsOperator, 78),
             (Exit::TimeOver, 124),
@@ -204,7 +204,7 @@ mod tests {
             timeout: Duration::from_secs(1),
             last: "connection refused".into(),
         };
-        assert_eq!(Failure::from(unreachable).exit, Exit::Unreachable);
+        assert_eq!(Failure::from(unreachable).exit, Exit::Unavailable);
         let default = ClientError::Unreachable {
             endpoints: CLIENT_ADDRESS_DEFAULT.into(),
             timeout: Duration::from_secs(1),

@@ -141,8 +141,8 @@ pub async fn run(args: LockArgs, client: &Client) -> Result<Exit, Failure> {
             };
             return work::run(&args.work.command, guards, &mut signals, times).await;
         }
-        Ok(None) if args.quiet => return Ok(Exit::NotHad),
-        Ok(None) => not_had(&args, client).await,
+        Ok(None) if args.quiet => return Ok(Exit::Busy),
+        Ok(None) => not_free(&args, client).await,
         Err(error @ ClientError::Unknown { .. }) => return Err(unknown_result(&args, &owner, error)),
         Err(error) => error.into(),
     };
@@ -161,7 +161,7 @@ fn unknown_result(args: &LockArgs, owner: &Owner, error: ClientError) -> Failure
     }
 }
 
-async fn not_had(args: &LockArgs, client: &Client) -> Failure {
+async fn not_free(args: &LockArgs, client: &Client) -> Failure {
     let client = client.with_timeout(WITHDRAW_MAX);
     let get = async |name: &Resource| {
         let holder = match client.holder_and_count(name).await.transpose()? {
@@ -188,7 +188,7 @@ async fn not_had(args: &LockArgs, client: &Client) -> Failure {
         wait => format!(" within {wait:?}"),
     };
     Failure::new(
-        Exit::NotHad,
+        Exit::Busy,
         format_args!("{} was not free{within}: {reason}", args.names()),
     )
 }

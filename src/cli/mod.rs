@@ -60,10 +60,10 @@ use crate::security::{Credentials, NODE_NAME_DEFAULT, Tls};
 use crate::trace::{self, Trace};
 
 const EXIT_CODES: &str = "Exit codes:
-  0 success, yes                1 no, or could not start   2 invalid arguments
-  69 not reachable, or full     70 outcome not known       74 the node failed
-  75 lock not free              76 lock lost               77 not permitted
-  78 the node needs an operator 124 stopped by --at-most   126, 127 command cannot run
+  0 success, yes                    1 no, or could not start   2 invalid arguments
+  69 not reachable, or at a limit   70 outcome not known       74 the node failed
+  75 lock not free                  76 lock lost               77 not permitted
+  78 the node needs an operator     124 stopped by --at-most   126, 127 command cannot run
   `lock`, `elect` and `dev` exit with the code of their command.
 
 Start a cluster on this machine and run a command under a lock:

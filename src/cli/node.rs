@@ -192,7 +192,7 @@ fn check_leaders(view: &ClusterView) -> Result<(), Failure> {
     let (led, partitions) = (view.led(), view.partitions().len());
     if led == 0 {
         let message = "no partition has a leader, and only leaders can list the members; run `kapu status` to see which nodes reply";
-        return Err(Failure::new(Exit::Unreachable, message));
+        return Err(Failure::new(Exit::Unavailable, message));
     }
     if led < partitions {
         note(format_args!(
@@ -209,7 +209,7 @@ impl From<AdminError> for Failure {
             AdminError::NoPartition(..) => Exit::Usage,
             AdminError::Denied(_) => Exit::Denied,
             AdminError::Refused(_) => Exit::No,
-            AdminError::NotLeader(_) | AdminError::NotNow(_) | AdminError::Unreachable(_) => Exit::Unreachable,
+            AdminError::NotLeader(_) | AdminError::NotNow(_) | AdminError::Unreachable(_) => Exit::Unavailable,
             AdminError::Unknown(_) => Exit::Unknown,
         };
         let advice = match &error {

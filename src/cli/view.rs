@@ -243,7 +243,7 @@ impl ClusterView {
             return Err(Failure::new(Exit::Denied, reasons));
         }
         Err(Failure::new(
-            Exit::Unreachable,
+            Exit::Unavailable,
             format_args!("no node replied: {reasons}{advice}"),
         ))
     }

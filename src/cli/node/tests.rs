@@ -130,7 +130,7 @@ fn a_cluster_without_leaders_is_not_an_empty_list() {
     let follower = status(1, &[(Role::Follower, 2)]);
     let view_of_one = ClusterView::of(vec![("h1:1".into(), Ok(follower))]);
     let failure = check_leaders(&view_of_one).unwrap_err();
-    assert_eq!(failure.exit, Exit::Unreachable);
+    assert_eq!(failure.exit, Exit::Unavailable);
     assert!(failure.message.contains("no partition has a leader"));
     assert_eq!(check_leaders(&view()), Ok(()));
 }
@@ -139,7 +139,7 @@ fn a_cluster_without_leaders_is_not_an_empty_list() {
 fn exit_codes_distinguish_refused_changes_from_those_to_retry() {
     let exit = |error: AdminError| Failure::from(error).exit;
     assert_eq!(exit(AdminError::Refused("no".to_owned())), Exit::No);
-    assert_eq!(exit(AdminError::NotNow("later".to_owned())), Exit::Unreachable);
+    assert_eq!(exit(AdminError::NotNow("later".to_owned())), Exit::Unavailable);
     assert_eq!(exit(AdminError::Unknown("lost".to_owned())), Exit::Unknown);
     assert_eq!(exit(AdminError::NoPartition(PartitionId(9), 1)), Exit::Usage);
 }

@@ -66,7 +66,7 @@ pub async fn transfer(
         PartitionName::Id(id) => id,
         PartitionName::System => view.system().ok_or_else(|| {
             let message = "no node that replies has the system partition; `kapu status` shows which nodes reply";
-            Failure::new(Exit::Unreachable, message)
+            Failure::new(Exit::Unavailable, message)
         })?,
     };
     if let Some(to) = to
