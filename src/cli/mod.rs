@@ -314,7 +314,7 @@ owner first, if you can.")]
 pub fn main() -> ExitCode {
     fail_stop::print_panics();
     signals::unblock_all();
-    let cli = match parse(std::env::args_os().collect::<Vec<_>>().iter()) {
+    let cli = match parse(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) => {
             // An error means that stdout is closed; this is ignored.
@@ -331,9 +331,10 @@ pub fn main() -> ExitCode {
     exit.into()
 }
 
-fn parse(arguments: impl Iterator<Item: Into<OsString> + Clone> + Clone) -> Result<Cli, clap::Error> {
-    Cli::try_parse_from(arguments.clone()).map_err(|error| match error.kind() {
-        ErrorKind::DisplayHelp => tips::for_help_of_command(Cli::command(), arguments).unwrap_or(error),
+fn parse(arguments: impl Iterator<Item: Into<OsString>>) -> Result<Cli, clap::Error> {
+    let arguments: Vec<_> = arguments.map(Into::into).collect();
+    Cli::try_parse_from(&arguments).map_err(|error| match error.kind() {
+        ErrorKind::DisplayHelp => tips::misplaced_help(Cli::command(), &arguments).unwrap_or(error),
         _ => tips::add(error),
     })
 }

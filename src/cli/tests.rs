@@ -71,10 +71,10 @@ fn an_option_of_the_command_does_not_ask_for_help() {
     for line in [
         "kapu lock a df -h",
         "kapu lock a --ttl 1m du -h .",
-        "kapu elect a df -h",
+        "kapu lock a b --help",
     ] {
         assert!(parse(line).unwrap_err().use_stderr(), "{line}");
-        assert!(refused(line).contains("put `--` before the command"), "{line}");
+        assert!(refused(line).contains("before the command. For help, run"), "{line}");
     }
     for line in [
         "kapu -h lock a b",
