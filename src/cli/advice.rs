@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytesize::ByteSize;
+
 use crate::cli::view::ClusterView;
 use crate::limits::{PARTITION_TIME_AHEAD_MS_MAX, TOLERANT_VOTERS_MIN};
 use crate::raft::FollowerStatus;
@@ -125,8 +127,9 @@ pub fn election_timeouts(view: &ClusterView) -> Option<String> {
 /// Names a node with a much lower memory limit.
 pub fn memory_limits(view: &ClusterView) -> Option<String> {
     let [(low, small), (high, large)] = far_apart(view, |status| status.state_bytes_max)?;
+    let (low, high) = (ByteSize(low), ByteSize(high));
     Some(format!(
-        "--state-bytes-max is {low} bytes at node {small}, but {high} at node {large}. At its limit, node {small} refuses new \
+        "--state-bytes-max is {low} at node {small}, but {high} at node {large}. At its limit, node {small} refuses new \
          locks in the partitions that it leads; give all nodes the same value"
     ))
 }
@@ -313,8 +316,9 @@ pub fn lacks_memory(view: &ClusterView, node: NodeId) -> Option<String> {
         // Each zone has its part of the replicas of every partition, however few nodes it has.
         let in_zone = zones.values().filter(|known| *known == zone).count() as u64;
         let share = (bytes * replication / count).max(bytes * (replication / zone_count).min(in_zone) / in_zone);
+        let (share, limit) = (ByteSize(share), ByteSize(limit));
         (share > limit).then(|| format!(
-            "without node {node}, node {other} would hold about {share} bytes of locks, but it grants no more locks above {limit} bytes. \
+            "without node {node}, node {other} would hold about {share} of locks, but it grants no more locks above {limit}. \
              Add a node first, or raise --state-bytes-max on every node"
         ))
     })

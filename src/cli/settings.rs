@@ -95,26 +95,28 @@ pub struct Settings {
     #[arg(long, env = "KAPU_ELECTION_TIMEOUT", value_name = "TIME", value_parser = duration::parse, allow_hyphen_values = true)]
     #[serde(deserialize_with = "duration::deserialize_option")]
     pub election_timeout: Option<Duration>,
-    /// The memory limit for held locks and waiting clients on this node, such as 256MiB; at the limit, new ones and
-    /// longer information are refused [default: 1GiB]
+    /// The memory limit for held locks and waiting clients on this node, such as 256MiB; at the limit, new ones are
+    /// refused, and so is a longer --info of a holder [default: 1GiB]
     #[arg(long, env = "KAPU_STATE_BYTES_MAX", value_name = "SIZE", value_parser = limit::parse_size)]
-    #[serde(deserialize_with = "limit::size")]
+    #[serde(deserialize_with = "limit::deserialize_size")]
     pub state_bytes_max: Option<usize>,
     /// The maximum number of locks that an owner holds or waits for in the partitions of one node; not for leases of
     /// etcd, which have their own limit [default: no limit]
-    #[arg(long, env = "KAPU_OWNER_LOCKS_MAX", value_name = "N")]
-    pub owner_locks_max: Option<u64>,
+    #[arg(long, env = "KAPU_OWNER_LOCKS_MAX", value_name = "N", value_parser = limit::parse_count)]
+    #[serde(deserialize_with = "limit::deserialize_count")]
+    pub owner_locks_max: Option<NonZeroUsize>,
     /// The maximum number of clients that wait for the same lock [default: 65536]
     #[arg(long, env = "KAPU_LOCK_WAITERS_MAX", value_name = "N", value_parser = limit::parse_count)]
-    #[serde(deserialize_with = "limit::count")]
+    #[serde(deserialize_with = "limit::deserialize_count")]
     pub lock_waiters_max: Option<NonZeroUsize>,
     /// The maximum number of clients that watch the locks of a partition [default: 4096]
-    #[arg(long, env = "KAPU_WATCHERS_MAX", value_name = "N")]
-    pub watchers_max: Option<usize>,
+    #[arg(long, env = "KAPU_WATCHERS_MAX", value_name = "N", value_parser = limit::parse_count)]
+    #[serde(deserialize_with = "limit::deserialize_count")]
+    pub watchers_max: Option<NonZeroUsize>,
     /// The maximum number of open gRPC streams of all clients of this node; each takes 16 to 100 KiB. One connection
     /// can use at most half of the limit. Its first 8 streams are accepted even above the limit [default: 65536]
     #[arg(long, env = "KAPU_STREAMS_MAX", value_name = "N", value_parser = limit::parse_count)]
-    #[serde(deserialize_with = "limit::count")]
+    #[serde(deserialize_with = "limit::deserialize_count")]
     pub streams_max: Option<NonZeroUsize>,
     /// The maximum number of locks of a session, or of a lease of etcd, in one partition: 1 to 4096. A lease also
     /// needs one for each other partition that it has used, so choose more than --partitions [default: 4096]
@@ -349,9 +351,11 @@ impl Settings {
             replace_after: self.replace_after.unwrap_or(config::REPLACE_AFTER_DEFAULT),
             tick: self.election_timeout.unwrap_or(config::ELECTION_TIMEOUT_DEFAULT) / config::ELECTION_TICKS,
             state_bytes_max: self.state_bytes_max.unwrap_or(config::STATE_BYTES_MAX_DEFAULT),
-            owner_locks_max: self.owner_locks_max,
+            owner_locks_max: self.owner_locks_max.map(|max| max.get() as u64),
             lock_waiters_max: self.lock_waiters_max.unwrap_or(limits::LOCK_WAITERS_MAX_DEFAULT),
-            watchers_max: self.watchers_max.unwrap_or(limits::WATCHERS_MAX_DEFAULT),
+            watchers_max: self
+                .watchers_max
+                .map_or(limits::WATCHERS_MAX_DEFAULT, NonZeroUsize::get),
             session_locks_max: self.session_locks_max.unwrap_or(limits::SESSION_LOCKS_MAX),
             permits_max: self.permits_max.unwrap_or(limits::PERMITS_MAX),
             info_bytes_max: self.info_bytes_max.unwrap_or(limits::INFO_BYTES_MAX),

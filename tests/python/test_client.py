@@ -404,7 +404,7 @@ def test_the_example_skips_a_node_of_another_cluster(cluster, tmp_path, name, mo
 
 def test_the_example_does_not_repeat_a_single_attempt_at_a_limit(tmp_path, monkeypatch):
     """Symptom: at a limit, a wait of 3 s lasted 30 s."""
-    with Cluster(tmp_path, ["--state-bytes-max", 4000], partitions=1) as cluster:
+    with Cluster(tmp_path, ["--state-bytes-max", "4KB"], partitions=1) as cluster:
         example = run_example(monkeypatch, cluster.nodes[0].status()["cluster_id"], cluster.addresses)
         request = lock_pb2.LockRequest(resource="a", owner=b"a", ttl_ms=1000, info="x" * 4096)
         with mock.patch.object(grpc, "insecure_channel", wraps=grpc.insecure_channel) as connect:

@@ -65,9 +65,10 @@ def test_a_setting_cannot_raise_a_fixed_limit(tmp_path, flag):
         assert f"{flag} is {value}; give 1 to" in kapu("serve", "--data-dir", tmp_path, flag, value, code=2)
 
 
-@pytest.mark.parametrize("flag", ["--streams-max", "--lock-waiters-max", "--state-bytes-max"])
-def test_zero_does_not_turn_a_limit_off(tmp_path, flag):
-    assert "cannot be turned off" in kapu("serve", "--data-dir", tmp_path, flag, 0, code=2)
+@pytest.mark.parametrize("limit", ["streams", "lock-waiters", "state-bytes", "owner-locks", "watchers"])
+def test_zero_does_not_turn_a_limit_off(tmp_path, limit):
+    flag = f"--{limit}-max"
+    assert "does not turn a limit off" in kapu("serve", "--data-dir", tmp_path, flag, 0, code=2)
 
 
 def test_a_session_gets_a_lock_from_the_line_with_its_own_lease(node):

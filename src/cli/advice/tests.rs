@@ -99,7 +99,7 @@ fn the_last_node_of_a_zone_needs_memory_for_all_partitions() {
         lacks_memory(&ClusterView::of((1..=6).map(answer).collect()), NodeId(6))
     };
     assert_eq!((lacks(1), lacks(6)), (None, None));
-    assert!(lacks(3).unwrap().contains("node 3 would hold about 900 bytes"));
+    assert!(lacks(3).unwrap().contains("node 3 would hold about 900 B"));
 }
 
 /// Symptom: `kapu status --check` passed while a firewall kept all messages from a node.

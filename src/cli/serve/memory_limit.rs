@@ -4,6 +4,8 @@
 
 use std::path::Path;
 
+use bytesize::{ByteSize, MIB};
+
 use crate::limits::{CLIENT_MEMORY_BYTES, MEMORY_PER_STATE_BYTE};
 
 pub fn warn_if_low(state_bytes_max: usize) {
@@ -23,10 +25,13 @@ fn warning(limit: u64, state_bytes_max: u64) -> Option<String> {
     // In a small container, the full share of the clients would leave nothing for the locks.
     let fitting = (limit - CLIENT_MEMORY_BYTES.min(limit / 2)) / MEMORY_PER_STATE_BYTE;
     (limit < for_locks).then(|| {
+        // Rounded so that the advised values fit together.
+        let (needed, fitting) = (needed.div_ceil(MIB), fitting / MIB);
+        let (limit, state_bytes_max) = (ByteSize(limit), ByteSize(state_bytes_max));
         format!(
-            "this process may use only {limit} bytes of memory, which is less than {MEMORY_PER_STATE_BYTE} times \
+            "this process may use only {limit} of memory, which is less than {MEMORY_PER_STATE_BYTE} times \
              --state-bytes-max ({state_bytes_max}). With many locks, the system will end this node, also after each \
-             restart. Raise the memory limit to {needed}, or give all nodes --state-bytes-max {fitting}"
+             restart. Raise the memory limit to {needed} MiB, or give all nodes --state-bytes-max {fitting}MiB"
         )
     })
 }
@@ -60,11 +65,10 @@ mod tests {
 
     #[test]
     fn the_advice_leaves_memory_for_clients() {
-        const MIB: u64 = 1024 * 1024;
-        for (limit, fitting) in [(1536 * MIB, 256 * MIB), (256 * MIB, 32 * MIB)] {
-            let advice = format!("to {}, or give all nodes --state-bytes-max {fitting}", 4608 * MIB);
+        for (limit, fitting) in [(1536 * MIB, 256), (256 * MIB, 32)] {
+            let advice = format!("to 4608 MiB, or give all nodes --state-bytes-max {fitting}MiB");
             assert!(warning(limit, 1024 * MIB).unwrap().ends_with(&advice));
-            assert_eq!(warning(limit, fitting), None);
+            assert_eq!(warning(limit, fitting * MIB), None);
         }
     }
 

@@ -1,31 +1,36 @@
-//! The values of limits. Zero is refused: elsewhere it often means "no limit", but here it would refuse all requests.
+//! Parsers for the settings that are limits.
+//!
+//! Zero is refused: other programs read it as "no limit", but here it would refuse all requests.
 
 use std::num::NonZeroUsize;
 
-use bytesize::ParseOptions;
+use bytesize::{MIB, ParseOptions};
 use serde::{Deserialize, Deserializer, de};
 
 pub fn parse_count(text: &str) -> Result<NonZeroUsize, &'static str> {
     text.parse()
-        .map_err(|_| "give a whole number of at least 1; this limit cannot be turned off")
+        .map_err(|_| "give a whole number of at least 1; zero does not turn a limit off")
 }
 
-pub fn count<'de, D: Deserializer<'de>>(source: D) -> Result<Option<NonZeroUsize>, D::Error> {
+pub fn deserialize_count<'de, D: Deserializer<'de>>(source: D) -> Result<Option<NonZeroUsize>, D::Error> {
     let number = i64::deserialize(source)?;
     parse_count(&number.to_string()).map(Some).map_err(de::Error::custom)
 }
 
-/// `1G` is refused, because it means 1 GiB for systemd and Docker, but 1 GB for Kubernetes.
-pub fn parse_size(text: &str) -> Result<usize, &'static str> {
-    let is_fraction_of_bytes = text.contains('.') && !text.contains(char::is_alphabetic);
-    match ParseOptions::default().reject_short_units().parse(text) {
-        Ok(size) if size.0 == 0 => Err("give a size such as 256MiB or 1GiB; this limit cannot be turned off"),
-        Ok(size) if !is_fraction_of_bytes => Ok(usize::try_from(size.0).unwrap_or(usize::MAX)),
-        _ => Err("give a size such as 256MiB or 1GiB, or a number of bytes"),
-    }
+/// Reads a size such as `256MiB`, or a number of bytes. A small number needs a unit, because that was probably
+/// forgotten. `1G` is 1 GiB for systemd and Docker, but 1 GB for Kubernetes.
+pub fn parse_size(text: &str) -> Result<usize, String> {
+    let has_unit = text.contains(char::is_alphabetic);
+    let problem = match ParseOptions::default().reject_short_units().parse(text) {
+        Ok(size) if size.0 == 0 => "zero does not turn a limit off",
+        Ok(size) if has_unit || size.0 >= MIB => return Ok(usize::try_from(size.0).unwrap_or(usize::MAX)),
+        Ok(_) => "a number without a unit counts bytes, and must be at least 1048576",
+        Err(_) => "write the whole unit, because K, M and G are ambiguous",
+    };
+    Err(format!("give a size such as 256MiB or 1GiB; {problem}"))
 }
 
-pub fn size<'de, D: Deserializer<'de>>(source: D) -> Result<Option<usize>, D::Error> {
+pub fn deserialize_size<'de, D: Deserializer<'de>>(source: D) -> Result<Option<usize>, D::Error> {
     let text = match toml::Value::deserialize(source)? {
         toml::Value::String(text) => text,
         other => other.to_string(),

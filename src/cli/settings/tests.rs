@@ -50,15 +50,15 @@ fn a_file_may_set_everything() {
 fn the_memory_limit_is_a_number_of_bytes_or_has_a_unit() {
     let read = |value| Settings::from_toml(&format!("state_bytes_max = {value}"));
     for (value, bytes) in [
-        ("4000", 4000),
-        ("'4000'", 4000),
+        ("1048576", 1 << 20),
+        ("'4000B'", 4000),
         ("'256Mi'", 256 << 20),
         ("'1.5 GiB'", 3 << 29),
         ("'2MB'", 2_000_000),
     ] {
         assert_eq!(read(value).unwrap().state_bytes_max, Some(bytes), "{value}");
     }
-    for value in ["0", "-1", "1.5", "true", "''", "'1G'", "'0GiB'", "'much'"] {
+    for value in ["0", "256", "-1", "1.5", "true", "''", "'1G'", "'0GiB'", "'much'"] {
         assert!(read(value).unwrap_err().message.contains("such as 256MiB"), "{value}");
     }
 }
@@ -104,8 +104,8 @@ fn bad_values_in_a_file_say_what_to_give() {
         ("peers = \"1\"", "give ID=HOST:PORT"),
         ("peers = 3", "give peers as"),
         ("partitions = -1", "-1"),
-        ("streams_max = 0", "cannot be turned off"),
-        ("lock_waiters_max = -1", "cannot be turned off"),
+        ("streams_max = 0", "does not turn a limit off"),
+        ("lock_waiters_max = -1", "does not turn a limit off"),
         ("[peers]\n1 = \"a:1\"\n01 = \"b:1\"", "contains node 1 twice"),
     ] {
         let message = Settings::from_toml(toml).unwrap_err().message;
