@@ -349,8 +349,8 @@ pub enum InvalidInput {
 pub enum Full {
     /// The memory limit for all held locks, in bytes.
     #[error(
-        "no room for a new lock or longer information: locks and pending requests have reached the memory limit of {0} bytes at the leader. Holders \
-         keep their locks. Release locks, use shorter leases or information, or raise --state-bytes-max on every node"
+        "the leader has reached its memory limit of {0} bytes for locks and pending requests, so it refuses new locks and longer `info` \
+         texts. Holders keep their locks. Release locks, shorten leases, or raise --state-bytes-max on every node"
     )]
     Node(u64),
     /// The limit of locks for one owner.

@@ -1,4 +1,4 @@
-//! Tells the operator that a limit is reached. The clients that get the error may not show it to anybody.
+//! Warnings in the log for requests that a limit refuses. Without them, only the clients would see the error.
 
 use std::sync::Arc;
 
@@ -34,13 +34,14 @@ impl LimitWarnings {
             Full::Owner(_) => &self.owner,
             Full::Session(_) => &self.session,
             Full::Line(_) => &self.line,
+            // The partition refuses watchers itself; they never get here.
             Full::Watchers(_) => return,
         };
         if warning.try_acquire(&*self.clock)
             && let Some(command) = command()
         {
             let name = command.resource().as_str();
-            tracing::warn!("refusing a request for {name:?}, and perhaps others: {full}");
+            tracing::warn!("refusing a request for lock {name:?} (logged once a minute): {full}");
         }
     }
 }

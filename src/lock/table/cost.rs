@@ -84,9 +84,11 @@ impl Repetition<'_> {
         session.map_or(0, |_| longer_by(&self.wanted.info, self.info))
     }
 
-    /// Whether the end of the old hold or place frees the memory for a new one, and the end of that for the next.
-    /// A lock delay keeps that memory. And a request without an acquisition does not replace a hold that has one: both
-    /// may be repeated.
+    /// Whether this request needs no more memory than its old hold or place frees. It needs more if:
+    /// - its information is longer;
+    /// - the old hold has a lock delay, which keeps the memory after the hold ends;
+    /// - the request asks for a lock delay. The new hold would keep its memory, and a client could repeat this;
+    /// - it lacks the acquisition of the old hold. Both requests may then be repeated, and get two holds.
     #[must_use]
     pub fn fits_in_old(&self) -> bool {
         let is_same = self.wanted.acquisition == self.acquisition || self.wanted.owner.session().is_some();
@@ -120,6 +122,7 @@ impl Repetition<'_> {
                 return false;
             }
         };
+        // A waiter has no token yet. The other kinds of id do not compare tokens.
         let is_named = match (self.fencing_token, hold) {
             (None, HoldId::Token(token)) => token > self.last_token,
             (token, hold) => hold.names(token.unwrap_or_default(), self.acquisition),

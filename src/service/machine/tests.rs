@@ -127,7 +127,7 @@ fn a_repetition_with_a_lock_delay_needs_free_memory_if_its_hold_may_end_first() 
 }
 
 /// Symptom: after an unlock, two repetitions of one hold, with and without its acquisition, got two holds. And a
-/// repetition with a lock delay left a lost hold behind.
+/// repetition with a lock delay kept its memory after each unlock, so the memory grew without limit.
 #[test]
 fn a_repetition_that_differs_from_its_hold_needs_free_memory_after_an_unlock() {
     let machine = machine_with(&[with_info(0)]);
