@@ -97,7 +97,9 @@ impl ServeArgs {
 pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     let (with_parent, log_format) = (args.exit_with_parent, global.log_format);
     let config = args.resolve(global)?;
-    logging::start(log_format, logging::FILTER_NODE, config.security.audit_log.as_deref())?;
+    let audit_log = config.security.audit_log.as_deref();
+    audit_log.map(data_dir::check_audit_log).transpose()?;
+    logging::start(log_format, logging::FILTER_NODE, audit_log)?;
     seams::raise_descriptor_limit();
     seams::check_descriptor_limit()?;
     seams::check_thread_limit(config.threads)?;

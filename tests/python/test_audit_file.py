@@ -18,6 +18,16 @@ def test_an_audit_log_that_loses_lines_fails_the_check(tmp_path):
         assert "audit log loses lines" in kapu("status", "--check", "--endpoints", node.address, code=1)
 
 
+def test_an_audit_log_is_never_a_data_file(tmp_path):
+    """Symptom: the node appended lines to its database, and did not start again."""
+    database, link = tmp_path / "state.redb", tmp_path / "link"
+    database.write_text("rows")
+    link.symlink_to(database)
+    for path in database, link, tmp_path / "log.blobs":
+        assert "name of a data file" in kapu("serve", "--data-dir", tmp_path, "--audit-log", path, code=2)
+    assert database.read_text() == "rows"
+
+
 def test_an_audit_log_that_hangs_is_reported(tmp_path):
     """Symptom: the start hung with an empty log. Later, the check passed, and the stop lost lines without a word."""
     pipe = tmp_path / "audit"

@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::cli::exit::{Exit, Failure};
 use crate::cli::warnings::Warnings;
 use crate::clock::{Clock as _, SystemClock};
 use crate::status::Topic;
@@ -58,6 +59,20 @@ pub fn warn_if_in_memory(data_dir: &Path) {
             data_dir.display()
         );
     }
+}
+
+/// Refuses an audit log with the name of a data file, also in another directory: that may belong to another node.
+pub fn check_audit_log(path: &Path) -> Result<(), Failure> {
+    let target = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    if storage::file_names().any(|name| target.ends_with(name)) {
+        let message = format!(
+            "--audit-log {} has the name of a data file of kapu, which the lines would damage; choose another name, \
+             such as audit.log",
+            path.display()
+        );
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    Ok(())
 }
 
 fn file_id(path: &Path) -> std::io::Result<FileId> {
