@@ -369,7 +369,7 @@ impl Settings {
             cluster: self.cluster,
             cluster_id,
             given,
-            first_token: FencingToken(self.first_token.unwrap_or(1).min(limits::FIRST_TOKEN_MAX)),
+            first_token: check_first_token(self.first_token.unwrap_or(1))?,
             node: node.checked()?,
             listen,
             data_dir: self.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into()),
@@ -438,6 +438,13 @@ fn exclude(
         return Err(ConfigError::FoundersTooFew(voters.len(), listed));
     }
     Ok(excluded)
+}
+
+const fn check_first_token(token: u64) -> Result<FencingToken, ConfigError> {
+    match token {
+        1..=limits::FIRST_TOKEN_MAX => Ok(FencingToken(token)),
+        _ => Err(ConfigError::FirstToken(token)),
+    }
 }
 
 const fn check_threads(threads: usize) -> Result<usize, ConfigError> {

@@ -139,4 +139,7 @@ pub enum ConfigError {
     /// The number of threads is outside of the limits.
     #[error("the number of threads is {0}; give 1 to {max}", max = limits::THREADS_MAX)]
     Threads(usize),
+    /// The first fencing token is outside of the limits.
+    #[error("the first token is {0}; give 1 to {max}", max = limits::FIRST_TOKEN_MAX)]
+    FirstToken(u64),
 }

@@ -164,7 +164,7 @@ impl StateMachine for LockMachine {
     fn followed(&mut self) {
         if self.is_below_first_token() && !std::mem::replace(&mut self.has_warned_of_low_token, true) {
             tracing::warn!(
-                "the fencing tokens of partition {} are below this node's --first-token {}, because its leader did not have that value. Start each node with it",
+                "the fencing tokens of partition {} are below this node's --first-token {}, because its leader did not have that value. If the value is right, start each node with it",
                 self.partition,
                 self.first_token
             );

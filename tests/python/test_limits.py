@@ -213,3 +213,8 @@ def test_an_error_repeats_only_the_start_of_a_long_name(node, path, message):
     with node.channel() as channel, pytest.raises(grpc.RpcError) as error:
         channel.unary_unary(path)(message, timeout=TIMEOUT)
     assert 3000 < error.value.details().count("x") <= 4096
+
+
+def test_a_first_token_that_javascript_rounds_has_a_warning(tmp_path):
+    with Cluster(tmp_path, ["--first-token", 2**53 + 1], partitions=1) as cluster:
+        cluster.nodes[0].logs("above 2^53")

@@ -13,6 +13,7 @@ use crate::cli::settings::ServeConfig;
 use crate::client::Client;
 use crate::env::Env;
 use crate::error::CallError;
+use crate::limits;
 use crate::node::{Node, StartError, check_settings};
 use crate::security::Credentials;
 use crate::status::NodeStatus;
@@ -69,6 +70,13 @@ async fn raise_first_token(env: &Env, config: &ServeConfig, home: Option<&Home>)
             check_settings(env, &config.node).await?;
         }
         storage::remember_first_token(env, config.first_token)?;
+        if config.first_token.0 > limits::TOKEN_EXACT_IN_JSON_MAX {
+            tracing::warn!(
+                "--first-token {} is above 2^53, so JavaScript and some other readers of JSON will round the tokens. If the value \
+                 is a mistake, stop this node now, and replace it. Each partition that it has led keeps the high tokens",
+                config.first_token
+            );
+        }
     }
     let highest = config.first_token.max(stored);
     if highest > FencingToken(1) {

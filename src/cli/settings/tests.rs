@@ -113,6 +113,17 @@ fn bad_values_in_a_file_say_what_to_give() {
     }
 }
 
+/// Symptom: a value in the file was lowered to the limit, so tokens of the old cluster could be granted again.
+#[test]
+fn a_first_token_above_the_limit_is_refused() {
+    let above = limits::FIRST_TOKEN_MAX + 1;
+    assert!(resolve(&format!("first_token = {}", above - 1)).is_ok());
+    assert_eq!(
+        resolve(&format!("first_token = {above}")),
+        Err(ConfigError::FirstToken(above))
+    );
+}
+
 #[test]
 fn a_node_with_peers_must_say_which_one_it_is() {
     assert_eq!(resolve("peers = \"1=a:1,2=b:1\""), Err(ConfigError::WhichNode(2)));
