@@ -269,6 +269,8 @@ pub const NODE_REQUEST_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub const REQUEST_COST_BYTES: usize = 512;
 /// The approximate overhead of a held lock on a 64-bit machine, in bytes.
 pub const HELD_LOCK_COST_BYTES: usize = 300;
+/// The lowest `--state-bytes-max`: room for a lock with a short name. A node refuses to start with less.
+pub const STATE_BYTES_MIN: u64 = 1024;
 /// A node needs this many times its `--state-bytes-max` of memory for its locks. It warns of a lower limit.
 pub const MEMORY_PER_STATE_BYTE: u64 = 4;
 /// It should have this much more for clients that hang: for their unread replies, and their unfinished requests.

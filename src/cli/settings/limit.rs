@@ -4,8 +4,10 @@
 
 use std::num::NonZeroUsize;
 
-use bytesize::{MIB, ParseOptions};
+use bytesize::{ByteSize, MIB, ParseOptions};
 use serde::{Deserialize, Deserializer, de};
+
+use crate::limits;
 
 pub fn parse_count(text: &str) -> Result<NonZeroUsize, &'static str> {
     text.parse()
@@ -22,10 +24,12 @@ pub fn deserialize_count<'de, D: Deserializer<'de>>(source: D) -> Result<Option<
 pub fn parse_size(text: &str) -> Result<usize, String> {
     let has_unit = text.contains(char::is_alphabetic);
     let problem = match ParseOptions::default().reject_short_units().parse(text) {
-        Ok(size) if size.0 == 0 => "zero does not turn a limit off",
-        Ok(size) if has_unit || size.0 >= MIB => return Ok(usize::try_from(size.0).unwrap_or(usize::MAX)),
-        Ok(_) => "a number without a unit counts bytes, and must be at least 1048576",
-        Err(_) => "write the whole unit, because K, M and G are ambiguous",
+        Ok(_) if text == "0" => "zero does not turn a limit off",
+        Ok(size) if !has_unit && size.0 < MIB => "a number without a unit counts bytes, and must be at least 1048576",
+        Ok(size) if size.0 < limits::STATE_BYTES_MIN => "this size has no room for locks",
+        Ok(size) => return Ok(usize::try_from(size.0).unwrap_or(usize::MAX)),
+        Err(_) if text.parse::<ByteSize>().is_ok() => "write the whole unit, because K, M and G are ambiguous",
+        Err(_) => "this is not a number with a unit",
     };
     Err(format!("give a size such as 256MiB or 1GiB; {problem}"))
 }

@@ -58,8 +58,20 @@ fn the_memory_limit_is_a_number_of_bytes_or_has_a_unit() {
     ] {
         assert_eq!(read(value).unwrap().state_bytes_max, Some(bytes), "{value}");
     }
-    for value in ["0", "256", "-1", "1.5", "true", "''", "'1G'", "'0GiB'", "'much'"] {
-        assert!(read(value).unwrap_err().message.contains("such as 256MiB"), "{value}");
+    for (values, problem) in [
+        (&["0"][..], "does not turn a limit off"),
+        (&["256", "0.5"], "without a unit"),
+        (&["'256B'", "'0GiB'"], "no room for locks"),
+        (&["'1G'"], "ambiguous"),
+        (&["-1", "true", "''", "'much'"], "not a number with a unit"),
+    ] {
+        for value in values {
+            let message = read(*value).unwrap_err().message;
+            assert!(
+                message.contains("such as 256MiB") && message.contains(problem),
+                "{value}: {message}"
+            );
+        }
     }
 }
 
