@@ -197,7 +197,9 @@ Also use this for a damaged single node, if the error of `kapu serve` recommends
     Restore(restore::RestoreArgs),
     /// Run a cluster on this machine until a command ends or until Ctrl-C
     #[command(after_help = "Example:
-  kapu dev -- kapu lock demo -- sh -c 'echo token $KAPU_FENCING_TOKEN'")]
+  kapu dev -- kapu lock demo -- sh -c 'echo token $KAPU_FENCING_TOKEN'
+
+The nodes get the variables for limits, such as KAPU_STATE_BYTES_MAX; see `kapu serve --help`.")]
     Dev(dev::DevArgs),
     /// Run a command while holding one or several locks
     #[command(after_help = "Example:

@@ -218,3 +218,7 @@ def test_an_error_repeats_only_the_start_of_a_long_name(node, path, message):
 def test_a_first_token_that_javascript_rounds_has_a_warning(tmp_path):
     with Cluster(tmp_path, ["--first-token", 2**53 + 1], partitions=1) as cluster:
         cluster.nodes[0].logs("above 2^53")
+
+
+def test_the_nodes_of_a_development_cluster_get_the_variables_for_limits():
+    assert "of 2.0 MiB" in kapu("dev", "--nodes=1", "--", "kapu", "status", KAPU_STATE_BYTES_MAX="2MiB")

@@ -47,8 +47,9 @@ impl Plan {
             .process_group(0)
             .kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(file.try_clone()?).stderr(file);
-        // The node must use only its flags, and no variables that are meant for clients or other nodes.
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("KAPU_")) {
+        // Variables may be meant for clients or other nodes. Only limits stay, so that users can test a full cluster.
+        let is_for_others = |name: &str| name.starts_with("KAPU_") && !name.ends_with("_MAX");
+        for (name, _) in std::env::vars_os().filter(|(name, _)| is_for_others(&name.to_string_lossy())) {
             command.env_remove(name);
         }
         let process = command.spawn()?;
