@@ -6,7 +6,8 @@
                 if hold.is_held():
                     storage.write(item, fencing_token=hold.token)
 
-`lock` raises Busy if the lock stays held, and the end of the block raises Lost if the lock was lost.
+`lock` raises Busy if the lock stays held, and Full if the cluster stays at one of its limits.
+The end of the block raises Lost if the lock was lost.
 All times are in seconds. Threads may share a client. It needs grpcio, xxhash, and the code that grpcio-tools generates
 from lock.proto, cluster.proto and map.proto. For TLS, give it `credentials=grpc.ssl_channel_credentials(ca, key, crt)`.
 
@@ -30,6 +31,7 @@ from kapu.v1 import cluster_pb2, cluster_pb2_grpc, lock_pb2, lock_pb2_grpc
 
 ATTEMPT_MIN, ATTEMPT_MAX = 0.25, 2
 PAUSE_MIN, PAUSE_MAX = 0.005, 0.25
+FULL_PAUSE_MAX = 1
 IGNORE_TIME = 3
 TTL_MIN, TTL_MAX = 0.1, 24 * 3600
 # A waiter that hangs blocks the others for at most this time.
@@ -45,6 +47,10 @@ CHANNEL_OPTIONS = [
 
 class Refused(Exception):
     """The request is invalid or not permitted, or a limit is reached."""
+
+
+class Full(Refused):
+    """A limit of the cluster is reached. A later request may succeed."""
 
 
 class Busy(TimeoutError):
@@ -129,7 +135,7 @@ class Client:
         self._closed.set()
 
     def lock(self, name, ttl, timeout, info=None):
-        """Waits in line, and returns the hold. Raises Busy, Refused, or TimeoutError if the cluster does not reply.
+        """Waits in line, and returns the hold. Raises Busy, Full, Refused, or TimeoutError without a reply.
 
         With timeout=None, it waits forever; with timeout=0, not at all. Any other wait takes up to `timeout` or 0.25
         seconds, whichever is longer. Others see `info` beside the holder; by default, it names the host and the
@@ -147,22 +153,28 @@ class Client:
         acquisition = {"resource": name, "owner": self.owner, "acquisition": 1 + secrets.randbits(63)}
         info = f"{socket.gethostname()}, pid {os.getpid()}" if info is None else info
         request = lock_pb2.LockRequest(**acquisition, ttl_ms=round(first_ttl * 1000), info=info)
-        busy, busy_at = None, -math.inf
+        refusal, refused_at = None, -math.inf
         try:
             while True:
                 try:
                     sent, reply = self.call(method, request, deadline, attempt_max=min(ATTEMPT_MAX, ttl / 3))
+                except Full as error:
+                    if not waits:
+                        raise
+                    refusal, refused_at = error, now()
+                    self._closed.wait(min(random.uniform(PAUSE_MAX, FULL_PAUSE_MAX), deadline - now()))
+                    continue
                 except TimeoutError as error:
                     # The last attempt often has too little time even for a healthy node.
-                    if now() < busy_at + ATTEMPT_MAX:
-                        raise busy from error
+                    if now() < refused_at + ATTEMPT_MAX:
+                        raise refusal from error
                     raise TimeoutError(f"{error}. Owner {self.owner} may block the lock for {first_ttl} s") from None
                 if reply.outcome == lock_pb2.OUTCOME_LOCKED and now() < certain_until(sent, reply):
                     return Hold(self, request, sent, reply, ttl)
                 if reply.outcome != lock_pb2.OUTCOME_LOCKED:
-                    busy, busy_at = Busy(why_not_free(name, reply)), now()
+                    refusal, refused_at = Busy(why_not_free(name, reply)), now()
                     if not waits:
-                        raise busy
+                        raise refusal
                 if reply.outcome != lock_pb2.OUTCOME_WAITING:
                     self._closed.wait(random.uniform(PAUSE_MIN, PAUSE_MAX))
         except BaseException:
@@ -203,7 +215,9 @@ class Client:
 
     def _handle_failure(self, error, address, partition):
         failure = dict(error.trailing_metadata() or ()).get("kapu-failure")
-        if failure in ("invalid-input", "forbidden", "full") or error.code() == grpc.StatusCode.OUT_OF_RANGE:
+        if failure == "full":
+            raise Full(error.details()) from error
+        if failure in ("invalid-input", "forbidden") or error.code() == grpc.StatusCode.OUT_OF_RANGE:
             raise Refused(error.details()) from error
         if failure not in ("overloaded", "expired"):
             self.leaders.pop(partition, None)

@@ -13,7 +13,7 @@ import grpc
 import pytest
 from kapu.v1 import cluster_pb2, lock_pb2, lock_pb2_grpc
 
-from kapu_client import ATTEMPT_MAX, TTL_MAX, WAITING_TTL_MAX, Busy, Client, Lost, Refused
+from kapu_client import ATTEMPT_MAX, TTL_MAX, WAITING_TTL_MAX, Busy, Client, Full, Lost, Refused
 from kapu_client import choose_status, now, partition_of
 from nodes import LONG_MS, ROOT, TIMEOUT, Cluster, Node, free_address, poll
 
@@ -400,6 +400,18 @@ def test_the_example_skips_a_node_of_another_cluster(cluster, tmp_path, name, mo
         with pytest.raises(grpc.RpcError) as refused:
             run_example(monkeypatch, cluster_id, other.addresses)
         assert example["failure"](refused.value) == "other-cluster"
+
+
+def test_a_wait_outlasts_a_limit(tmp_path, threads):
+    """Symptom: at a limit, a wait ended at once, with the same error as for invalid input."""
+    with Cluster(tmp_path, ["--owner-locks-max", 1], partitions=1) as cluster, Client(cluster.addresses) as client:
+        with client.lock("a", LONG, TIMEOUT):
+            waiter = threads.submit(client.lock, "b", LONG, TIMEOUT)
+            cluster.nodes[0].logs("--owner-locks-max")
+            for timeout in 0, 1:
+                with pytest.raises(Full, match="--owner-locks-max"):
+                    client.lock("c", LONG, timeout)
+        assert waiter.result().is_held()
 
 
 def test_the_example_does_not_repeat_a_single_attempt_at_a_limit(tmp_path, monkeypatch):
