@@ -142,7 +142,7 @@ pub fn full_nodes(view: &ClusterView) -> Option<String> {
     let full = Vec::from_iter(view.statuses().filter(is_full).map(|status| status.node_id));
     (!full.is_empty()).then(|| {
         format!(
-            "node {} uses more than {NEARLY_FULL_PERCENT} % of --state-bytes-max. At that limit, a node refuses new locks in the \
+            "--state-bytes-max is reached or nearly reached at node {}. A full node refuses new locks in the \
              partitions that it leads. Look for forgotten locks with `kapu list`, or raise the limit",
             list_nodes(&full)
         )

@@ -69,7 +69,7 @@ pub enum ClientError {
         /// The name of the lock. With `lock_all`, the lock that ended the acquisition.
         resource: String,
     },
-    /// Definite: a limit is reached: for held locks, for the waiters of a lock, or for watchers.
+    /// Definite: a limit is reached: for memory, for the locks of an owner or a session, for waiters, or for watchers.
     #[error(transparent)]
     Full(#[from] Full),
     /// Definite: the owner is the name of a session that does not exist in the partition of the lock. Only REST and the

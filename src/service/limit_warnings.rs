@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::clock::Clock;
-use crate::lock::Command;
+use crate::lock::{Acquire, Command};
 use crate::types::Full;
 use crate::warning::RareWarning;
 
@@ -38,10 +38,11 @@ impl LimitWarnings {
             Full::Watchers(_) => return,
         };
         if warning.try_acquire(&*self.clock)
-            && let Some(command) = command()
+            && let Some(Command::Lock(Acquire { resource, owner, .. }) | Command::SetInfo { resource, owner, .. }) =
+                command()
         {
-            let name = command.resource().as_str();
-            tracing::warn!("refusing a request for lock {name:?} (logged once a minute): {full}");
+            let name = resource.as_str();
+            tracing::warn!("refusing a request of owner {owner} for lock {name:?} (logged once a minute): {full}");
         }
     }
 }
