@@ -20,12 +20,13 @@ def test_an_audit_log_that_loses_lines_fails_the_check(tmp_path):
 
 def test_an_audit_log_is_never_a_data_file(tmp_path):
     """Symptom: the node appended lines to its database, and did not start again."""
-    database, link = tmp_path / "state.redb", tmp_path / "link"
-    database.write_text("rows")
-    link.symlink_to(database)
-    for path in database, link, tmp_path / "log.blobs":
-        assert "name of a data file" in kapu("serve", "--data-dir", tmp_path, "--audit-log", path, code=2)
-    assert database.read_text() == "rows"
+    moved = tmp_path / "moved"
+    moved.write_text("rows")
+    for link, target in ("state.redb", moved), ("link", "state.redb"), ("dangling", "log.redb"):
+        (tmp_path / link).symlink_to(target)
+    for name in "state.redb", "link", "dangling", "log.blobs":
+        assert "name of a data file" in kapu("serve", "--data-dir", tmp_path, "--audit-log", tmp_path / name, code=2)
+    assert moved.read_text() == "rows"
 
 
 def test_an_audit_log_that_hangs_is_reported(tmp_path):

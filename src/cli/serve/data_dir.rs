@@ -15,6 +15,8 @@ use crate::status::Topic;
 use crate::storage;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// As in Linux. Links may form a loop.
+const LINKS_MAX: usize = 40;
 const WARNING: &str =
     "its data directory was deleted, moved or replaced, so it loses its data when it stops; see its log";
 
@@ -63,8 +65,10 @@ pub fn warn_if_in_memory(data_dir: &Path) {
 
 /// Refuses an audit log with the name of a data file, also in another directory: that may belong to another node.
 pub fn check_audit_log(path: &Path) -> Result<(), Failure> {
-    let target = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    if storage::file_names().any(|name| target.ends_with(name)) {
+    // The data file may be a link itself, or may not exist yet. So check each name on the way.
+    let target = |link: &PathBuf| Some(link.with_file_name(link.read_link().ok()?));
+    let mut paths = std::iter::successors(Some(path.to_owned()), target).take(LINKS_MAX);
+    if paths.any(|path| storage::file_names().any(|name| path.ends_with(name))) {
         let message = format!(
             "--audit-log {} has the name of a data file of kapu, which the lines would damage; choose another name, \
              such as audit.log",
