@@ -14,6 +14,7 @@ pub mod duration;
 pub mod elect;
 pub mod exit;
 pub mod fail_stop;
+mod first_token;
 pub mod holder;
 mod lines;
 pub mod list;

@@ -8,6 +8,7 @@ use humantime::format_duration;
 
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
+use crate::cli::first_token;
 use crate::cli::output::{note, print};
 use crate::cli::restore::refuse_unfinished_restore;
 use crate::cli::rivals::OldCluster;
@@ -131,6 +132,10 @@ fn choose_first_token(
     given: Option<FencingToken>,
     last: &[(PartitionId, Option<Position>)],
 ) -> Result<Option<FencingToken>, StorageError> {
+    given
+        .and_then(|token| first_token::warning(token.0))
+        .iter()
+        .for_each(note);
     let may_use_stored = given.is_some() || last.iter().all(|(_, last)| last.is_some());
     let first_token = given.max(storage::stored_first_token(env)?.filter(|_| may_use_stored));
     if let Some(token) = first_token.filter(|_| first_token != given) {

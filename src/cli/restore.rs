@@ -13,7 +13,7 @@ use crate::admin::BackupHeader;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{Output, note};
 use crate::cli::rivals::OldCluster;
-use crate::cli::{duration, seams};
+use crate::cli::{duration, first_token, seams};
 use crate::clock::{Clock as _, SystemClock, millis};
 use crate::config::LogEngine;
 use crate::limits;
@@ -81,6 +81,7 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
     );
     data_dir.map(check_empty).transpose()?;
     let log_engine = args.log_engine.unwrap_or_default().checked()?;
+    args.first_token.and_then(first_token::warning).iter().for_each(note);
     let (header, restoration) = args.read()?;
     let mut summary = Summary::of(&header, &restoration);
     let first_token = restoration

@@ -219,6 +219,9 @@ def test_an_error_repeats_only_the_start_of_a_long_name(node, path, message):
 def test_a_first_token_that_javascript_rounds_has_a_warning(tmp_path):
     with Cluster(tmp_path, ["--first-token", 2**53 + 1], partitions=1) as cluster:
         cluster.nodes[0].logs("above 2^53")
+        kapu("backup", tmp_path / "backup", "--endpoints", cluster.nodes[0].address)
+    assert "above 2^53" in kapu("recover", "--dry-run", "--data-dir", tmp_path / "1", "--first-token", 2**60)
+    assert "above 2^53" in kapu("restore", "--check", tmp_path / "backup", "--first-token", 2**60)
 
 
 def test_the_nodes_of_a_development_cluster_get_the_variables_for_limits():

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::join::join;
 use super::not_started;
 use crate::cli::exit::{Exit, Failure};
+use crate::cli::first_token;
 use crate::cli::output::note;
 use crate::cli::restore::refuse_unfinished_restore;
 use crate::cli::rivals;
@@ -13,7 +14,6 @@ use crate::cli::settings::ServeConfig;
 use crate::client::Client;
 use crate::env::Env;
 use crate::error::CallError;
-use crate::limits;
 use crate::node::{Node, StartError, check_settings};
 use crate::security::Credentials;
 use crate::status::NodeStatus;
@@ -70,11 +70,9 @@ async fn raise_first_token(env: &Env, config: &ServeConfig, home: Option<&Home>)
             check_settings(env, &config.node).await?;
         }
         storage::remember_first_token(env, config.first_token)?;
-        if config.first_token.0 > limits::TOKEN_EXACT_IN_JSON_MAX {
+        if let Some(warning) = first_token::warning(config.first_token.0) {
             tracing::warn!(
-                "--first-token {} is above 2^53, so JavaScript and some other readers of JSON will round the tokens. If the value \
-                 is a mistake, stop this node now, and replace it. Each partition that it has led keeps the high tokens",
-                config.first_token
+                "{warning}. If it is wrong, stop this node now, and replace it before it leads more partitions"
             );
         }
     }
