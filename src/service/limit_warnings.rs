@@ -41,8 +41,12 @@ impl LimitWarnings {
             && let Some(Command::Lock(Acquire { resource, owner, .. }) | Command::SetInfo { resource, owner, .. }) =
                 command()
         {
-            let name = resource.as_str();
-            tracing::warn!("refusing a request of owner {owner} for lock {name:?} (logged once a minute): {full}");
+            let identity = Some(owner.identity()).filter(|identity| !identity.is_empty());
+            let (owner, name) = (owner.to_string(), resource.as_str());
+            tracing::warn!(
+                identity,
+                "refusing a request of owner {owner:?} for lock {name:?} (logged once a minute): {full}"
+            );
         }
     }
 }

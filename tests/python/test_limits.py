@@ -57,7 +57,7 @@ def test_a_limit_is_neither_silent_nor_a_busy_lock(tmp_path):
         warnings = [line for line in node.log.read_text().splitlines() if "refusing a request" in line]
         assert len(warnings) == 2, warnings
         assert '"a\\nb"' in warnings[0] and "--state-bytes-max" in warnings[0]
-        assert 'of owner x for lock "e"' in warnings[1]
+        assert 'of owner "x" for lock "e"' in warnings[1]
 
 
 @pytest.mark.parametrize("flag", ["--permits-max", "--info-bytes-max", "--session-locks-max"])
