@@ -30,9 +30,13 @@ class Relay:
     def copy(self, source, sink, is_silent):
         with contextlib.suppress(OSError), sink:
             sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while data := self.receive(source, is_silent):
+            while True:
+                data, has_marker = self.receive(source, is_silent)
+                if not data:
+                    break
                 sink.sendall(data)
-                if self.disconnects and is_silent.is_set():
+                # The other direction must not wait here, because it reports the reaction.
+                if self.disconnects and has_marker:
                     # A node may drop requests that arrive together with the end of their connection.
                     self.has_reacted.wait()
             sink.shutdown(socket.SHUT_RDWR)
@@ -40,13 +44,14 @@ class Relay:
             self.has_reacted.set()
 
     def receive(self, source, is_silent):
-        """The end of the connection waits, too."""
+        """Returns the next bytes, and whether they contain the marker. The end of the connection waits, too."""
         data = source.recv(65536)
-        if (marker := self.marker) and marker in data:
+        has_marker = (marker := self.marker) and marker in data
+        if has_marker:
             self.marker = None
             is_silent.set()
             if self.disconnects:
                 source.shutdown(socket.SHUT_RDWR)
         if is_silent.is_set():
             self.release.wait()
-        return data
+        return data, has_marker
