@@ -135,7 +135,7 @@ class Client:
         self._closed.set()
 
     def lock(self, name, ttl, timeout, info=None):
-        """Waits in line, and returns the hold. Raises Busy, Full, Refused, or TimeoutError without a reply.
+        """Waits in line, and returns the hold. Raises Busy, Full or Refused; TimeoutError if no node replies.
 
         With timeout=None, it waits forever; with timeout=0, not at all. Any other wait takes up to `timeout` or 0.25
         seconds, whichever is longer. Others see `info` beside the holder; by default, it names the host and the
