@@ -187,9 +187,9 @@ async fn take(
     // An owner that has the lock already gets its hold.
     match client.request_at_once(&wanted, &mut earlier).await {
         outcome if wait.is_zero() => return outcome,
-        Ok(Outcome::Busy(_) | Outcome::Paused { .. }) | Err(ClientError::Full(_)) => {}
+        Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => {}
         Ok(outcome) if has_ended_unconfirmed(&wanted, &outcome) => {}
-        Err(error) if error.is_retryable() && error.is_definite() => {}
+        Err(error) if error.is_temporary() && error.is_definite() => {}
         outcome => return outcome,
     }
     if !is_new_owner {

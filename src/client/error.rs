@@ -142,6 +142,12 @@ impl ClientError {
         )
     }
 
+    /// Whether the same request may succeed later: the error [is retryable](Self::is_retryable), or a limit is reached.
+    #[must_use]
+    pub const fn is_temporary(&self) -> bool {
+        self.is_retryable() || matches!(self, Self::Full(_))
+    }
+
     /// Whether the request has not taken effect and never will.
     #[must_use]
     pub const fn is_definite(&self) -> bool {
