@@ -79,7 +79,7 @@ pub struct Settings {
     pub replace_after: Option<Duration>,
     /// The first fencing token, for a new cluster that replaces another one, or if all nodes were restored from a
     /// backup: greater than all tokens that were granted before. It is stored, and cannot be lowered [default: 1]
-    #[arg(long, env = "KAPU_FIRST_TOKEN", value_name = "N", value_parser = clap::value_parser!(u64).range(1..=limits::FIRST_TOKEN_MAX))]
+    #[arg(long, env = "KAPU_FIRST_TOKEN", value_name = "N")]
     pub first_token: Option<u64>,
     /// The cluster's name; nodes with different names refuse each other [default: kapu]. On the command line it is a
     /// global flag.

@@ -52,6 +52,7 @@ fn a_mistake_around_the_dashes_gets_a_tip() {
         ("kapu lock a true", "the command must come last, after `--`"),
         ("kapu lock a ls -l", "put `--` before the command"),
         ("kapu elect a ls -l", "put `--` before the command"),
+        ("kapu elect a df -h", "put `--` before the command"),
         ("kapu lock -n a -- true", "for `flock -n`, use `--wait 0s`"),
         ("kapu lock a --wiat 1s -- true", "a similar argument exists: '--wait'"),
     ] {
