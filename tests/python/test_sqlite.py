@@ -10,9 +10,6 @@ import pytest
 
 from nodes import LONG_MS, TIMEOUT, Cluster, environment, free_address, kapu, needs_strace, poll
 
-WARNING = "another program reads the database"
-WAL_BYTES_WITH_WARNING = 128 << 20
-
 
 @pytest.fixture(autouse=True)
 def needs_sqlite():
@@ -34,20 +31,6 @@ def reader(node, tmp_path):
         reader.execute("BEGIN")
         reader.execute("SELECT COUNT(*) FROM blobs").fetchall()
         yield reader
-
-
-def test_a_node_warns_while_a_reader_lets_its_log_grow(node, reader, tmp_path):
-    """Symptom: a forgotten transaction in sqlite3 filled the disk, and the log said nothing before."""
-    wal = tmp_path / "1/blobs.sqlite-wal"
-
-    def size_after_load():
-        kapu("bench", "--workers=1", "--seconds=1", "--endpoints", node.address)
-        return wal.stat().st_size
-
-    # Only the growth has a deadline. A busy machine needs minutes for all these writes.
-    while (before := wal.stat().st_size) < WAL_BYTES_WITH_WARNING and WARNING not in node.log.read_text():
-        poll(size_after_load, lambda size: size > before)
-    node.logs(WARNING)
 
 
 def test_a_node_does_not_start_while_a_reader_blocks_its_checkpoint(node, reader, name):

@@ -279,3 +279,38 @@ fn disk_failure(file: String, error: &rusqlite::Error) -> StorageError {
     let reason = format!("{error}; check whether the disk is full or broken");
     StorageError::Io { file, reason }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::file::FileDisk;
+
+    /// Symptom: a forgotten transaction in sqlite3 filled the disk, and the log said nothing before.
+    #[test]
+    fn a_reader_that_lets_the_wal_grow_causes_one_warning() {
+        let (directory, log) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
+        let logger = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
+        let _logger = tracing::subscriber::set_default(logger);
+        let blobs = SqliteBlobs::open(&FileDisk::new(directory.path()), StorageId(1), true, 0).unwrap();
+        let blob = vec![0; CHECKPOINT_BYTES];
+        let warnings_after = |bytes: usize| {
+            for _ in 0..bytes / blob.len() {
+                blobs.append(blobs.seqs().end, &blob).unwrap();
+            }
+            let said = std::fs::read_to_string(&log).unwrap();
+            said.matches("another program reads the database").count()
+        };
+        let too_much = WAL_BYTES_WARNING + 2 * CHECKPOINT_BYTES;
+        assert_eq!(warnings_after(too_much), 0, "nobody reads");
+
+        let reader = Connection::open(directory.path().join(LogEngine::Sqlite.file())).unwrap();
+        reader.execute_batch("BEGIN").unwrap();
+        reader.query_one("SELECT COUNT(*) FROM blobs", (), |_| Ok(())).unwrap();
+        assert_eq!(warnings_after(too_much), 1);
+
+        drop(reader);
+        assert_eq!(warnings_after(3 * CHECKPOINT_BYTES), 1);
+        let wal = directory.path().join(WAL_FILE).metadata().unwrap();
+        assert!(wal.len() <= WAL_BYTES_KEPT as u64, "{} bytes", wal.len());
+    }
+}
