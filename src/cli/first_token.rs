@@ -1,13 +1,16 @@
 //! The check of `--first-token` that `serve`, `recover` and `restore` share.
 
-use crate::limits::TOKEN_EXACT_IN_JSON_MAX;
+use crate::config::ConfigError;
+use crate::limits::{FIRST_TOKEN_MAX, TOKEN_EXACT_IN_JSON_MAX};
+use crate::types::FencingToken;
 
-/// A warning for a value that probably has too many digits.
-pub fn warning(token: u64) -> Option<String> {
-    (token > TOKEN_EXACT_IN_JSON_MAX).then(|| {
-        format!(
-            "--first-token {token} is above 2^53, so JavaScript and some other readers of JSON will round the tokens. \
-             Check the value: tokens can never be lowered again"
-        )
-    })
+/// Tokens can never be lowered. So a value that probably has too many digits needs `--allow-large-tokens`.
+pub const fn check(token: u64, allows_large: bool) -> Result<FencingToken, ConfigError> {
+    if token == 0 || token > FIRST_TOKEN_MAX {
+        return Err(ConfigError::FirstToken(token));
+    }
+    if token > TOKEN_EXACT_IN_JSON_MAX && !allows_large {
+        return Err(ConfigError::LargeFirstToken(token));
+    }
+    Ok(FencingToken(token))
 }

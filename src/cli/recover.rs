@@ -15,7 +15,6 @@ use crate::cli::rivals::OldCluster;
 use crate::cli::seams;
 use crate::cli::settings::DATA_DIR_DEFAULT;
 use crate::env::Env;
-use crate::limits;
 use crate::network::GrpcNetwork;
 use crate::node::{
     RecoverError, check_member, check_recovery, last_entries, longest_grant, lost_commits, recover, stored_cluster,
@@ -42,8 +41,11 @@ pub struct RecoverArgs {
     end_pause: bool,
     /// Needed if this node lacks some partitions, whose locks are then lost: 10^12 plus the highest token that clients
     /// have seen
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(2..=limits::FIRST_TOKEN_MAX))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(2..))]
     first_token: Option<u64>,
+    /// Allow a --first-token above 2^53, although JavaScript rounds such numbers
+    #[arg(long)]
+    allow_large_tokens: bool,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
@@ -57,6 +59,8 @@ pub struct RecoverArgs {
 /// # Errors
 /// [`Failure`] if the directory contains no node or is in use, or if the user does not confirm.
 pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Failure> {
+    let check = |token| first_token::check(token, args.allow_large_tokens);
+    let given_token = args.first_token.map(check).transpose()?;
     check_directory(&args.data_dir)?;
     let env = seams::node_env(GrpcNetwork::default(), &args.data_dir)?;
     let home = stored_home(&env).map_err(refuse)?;
@@ -82,7 +86,7 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     }
     warn_if_damaged_or_outdated(&env, &home).await.map_err(refuse)?;
     note_pause(&env, &home, args.pause).await.map_err(refuse)?;
-    let first_token = choose_first_token(&env, args.first_token.map(FencingToken), &last).map_err(refuse)?;
+    let first_token = choose_first_token(&env, given_token, &last).map_err(refuse)?;
     let machines = service::machines(first_token.unwrap_or(FencingToken(1)));
     check_recovery(&env, &machines).await.map_err(refuse)?;
     if was_removed {
@@ -132,10 +136,6 @@ fn choose_first_token(
     given: Option<FencingToken>,
     last: &[(PartitionId, Option<Position>)],
 ) -> Result<Option<FencingToken>, StorageError> {
-    given
-        .and_then(|token| first_token::warning(token.0))
-        .iter()
-        .for_each(note);
     let may_use_stored = given.is_some() || last.iter().all(|(_, last)| last.is_some());
     let first_token = given.max(storage::stored_first_token(env)?.filter(|_| may_use_stored));
     if let Some(token) = first_token.filter(|_| first_token != given) {

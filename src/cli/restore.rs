@@ -22,7 +22,6 @@ use crate::network::GrpcNetwork;
 use crate::node::{InitialState, KnownAddresses, restore};
 use crate::security::Credentials;
 use crate::status::{NodeInfo, NodeStatus};
-use crate::types::FencingToken;
 use crate::wire::backup::{BackupDecoder, MAGIC};
 pub(super) use marker::refuse_unfinished_restore;
 use marker::{DO_NOT_START, START_OVER};
@@ -62,8 +61,11 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "TIME", required_unless_present = "check", value_parser = duration::parse, allow_hyphen_values = true)]
     pause: Option<Duration>,
     /// Needed if the backup is not of the latest cluster: a number above all tokens granted so far
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(..=limits::FIRST_TOKEN_MAX))]
+    #[arg(long, value_name = "N")]
     first_token: Option<u64>,
+    /// Allow a --first-token above 2^53, although JavaScript rounds such numbers
+    #[arg(long)]
+    allow_large_tokens: bool,
     /// Create a cluster named `rehearsal` for a test, while the old one still runs; the clients of the old one never
     /// continue with it
     #[arg(long)]
@@ -81,13 +83,13 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
     );
     data_dir.map(check_empty).transpose()?;
     let log_engine = args.log_engine.unwrap_or_default().checked()?;
-    args.first_token.and_then(first_token::warning).iter().for_each(note);
+    let given_token = first_token::check(args.first_token.unwrap_or(1), args.allow_large_tokens)?;
     let (header, restoration) = args.read()?;
     let mut summary = Summary::of(&header, &restoration);
     let first_token = restoration
         .first_token(millis(SystemClock.wall()))
         .ok_or_else(|| args.unusable("its fencing tokens are used up"))?;
-    let first_token = first_token.max(FencingToken(args.first_token.unwrap_or_default()));
+    let first_token = first_token.max(given_token);
     let rows = restoration
         .finish(first_token, millis(pause))
         .map_err(|error| args.unusable(error))?;

@@ -14,8 +14,8 @@ use std::time::Duration;
 use clap::builder::BoolishValueParser;
 use serde::{Deserialize, Deserializer, de};
 
-use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
+use crate::cli::{duration, first_token};
 use crate::config::{self, ConfigError, LogEngine, NodeConfig};
 use crate::limits;
 use crate::network::PeerProtocol;
@@ -81,6 +81,10 @@ pub struct Settings {
     /// backup: greater than all tokens that were granted before. It is stored, and cannot be lowered [default: 1]
     #[arg(long, env = "KAPU_FIRST_TOKEN", value_name = "N")]
     pub first_token: Option<u64>,
+    /// Allow a --first-token above 2^53, although JavaScript rounds such numbers
+    #[arg(long, env = "KAPU_ALLOW_LARGE_TOKENS", value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    #[arg(num_args = 0..=1, default_missing_value = "true", hide_possible_values = true)]
+    pub allow_large_tokens: Option<bool>,
     /// The cluster's name; nodes with different names refuse each other [default: kapu]. On the command line it is a
     /// global flag.
     #[arg(skip)]
@@ -273,6 +277,7 @@ impl Settings {
             peer_advertise: self.peer_advertise.or(other.peer_advertise),
             priority: self.priority.or(other.priority),
             first_token: self.first_token.or(other.first_token),
+            allow_large_tokens: self.allow_large_tokens.or(other.allow_large_tokens),
             data_dir: self.data_dir.or(other.data_dir),
             partitions: self.partitions.or(other.partitions),
             replication: self.replication.or(other.replication),
@@ -369,7 +374,7 @@ impl Settings {
             cluster: self.cluster,
             cluster_id,
             given,
-            first_token: check_first_token(self.first_token.unwrap_or(1))?,
+            first_token: first_token::check(self.first_token.unwrap_or(1), self.allow_large_tokens == Some(true))?,
             node: node.checked()?,
             listen,
             data_dir: self.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into()),
@@ -438,13 +443,6 @@ fn exclude(
         return Err(ConfigError::FoundersTooFew(voters.len(), listed));
     }
     Ok(excluded)
-}
-
-const fn check_first_token(token: u64) -> Result<FencingToken, ConfigError> {
-    match token {
-        1..=limits::FIRST_TOKEN_MAX => Ok(FencingToken(token)),
-        _ => Err(ConfigError::FirstToken(token)),
-    }
 }
 
 const fn check_threads(threads: usize) -> Result<usize, ConfigError> {

@@ -142,4 +142,10 @@ pub enum ConfigError {
     /// The first fencing token is outside of the limits.
     #[error("the first token is {0}; give 1 to {max}", max = limits::FIRST_TOKEN_MAX)]
     FirstToken(u64),
+    /// The first fencing token probably has too many digits.
+    #[error(
+        "the first token is {0}, which is above 2^53: JavaScript and some other readers of JSON would round the tokens, \
+         and tokens can never be lowered again. Check the value; if it is right, add --allow-large-tokens"
+    )]
+    LargeFirstToken(u64),
 }

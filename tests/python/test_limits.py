@@ -9,7 +9,7 @@ from etcd import lease_pb2, lease_pb2_grpc, lock_pb2, lock_pb2_grpc
 from kapu.v1.cluster_pb2 import StatusRequest
 
 from kapu_client import partition_of
-from nodes import LONG_MS, TIMEOUT, Cluster, kapu, poll
+from nodes import LONG_MS, TIMEOUT, Cluster, free_address, kapu, poll
 
 
 @pytest.fixture(scope="module")
@@ -216,12 +216,21 @@ def test_an_error_repeats_only_the_start_of_a_long_name(node, path, message):
     assert 3000 < error.value.details().count("x") <= 4096
 
 
-def test_a_first_token_that_javascript_rounds_has_a_warning(tmp_path):
-    with Cluster(tmp_path, ["--first-token", 2**53 + 1], partitions=1) as cluster:
-        cluster.nodes[0].logs("above 2^53")
-        kapu("backup", tmp_path / "backup", "--endpoints", cluster.nodes[0].address)
-    assert "above 2^53" in kapu("recover", "--dry-run", "--data-dir", tmp_path / "1", "--first-token", 2**60)
-    assert "above 2^53" in kapu("restore", "--check", tmp_path / "backup", "--first-token", 2**60)
+def test_a_first_token_that_javascript_rounds_needs_a_second_flag(tmp_path):
+    """Symptom: the warning about a mistyped value came when the value was stored, and could not be lowered."""
+    large, allow = ["--first-token", 2**53 + 1], "--allow-large-tokens"
+    data, backup = ["--data-dir", tmp_path / "1"], tmp_path / "backup"
+    assert allow in kapu("serve", *data, *large, "--listen", free_address(), code=2)
+    with Cluster(tmp_path, [], partitions=1) as cluster:
+        kapu("backup", backup, "--endpoints", cluster.nodes[0].address)
+    assert allow in kapu("recover", "--yes", "--pause=1ms", *data, *large, code=2)
+    assert allow in kapu("restore", "--check", backup, *large, code=2)
+    kapu("recover", "--dry-run", *data, *large, allow)
+    kapu("restore", "--check", backup, *large, allow)
+    for name, flags, token in ("a", [], 1), ("b", [*large, allow], 2**53 + 1):
+        with Cluster(tmp_path, flags, partitions=1) as cluster:
+            reply = cluster.nodes[0].post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS)
+            assert reply.json()["fencing_token"] == token
 
 
 def test_the_nodes_of_a_development_cluster_get_the_variables_for_limits():

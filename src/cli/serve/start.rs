@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::join::join;
 use super::not_started;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::first_token;
 use crate::cli::output::note;
 use crate::cli::restore::refuse_unfinished_restore;
 use crate::cli::rivals;
@@ -70,11 +69,6 @@ async fn raise_first_token(env: &Env, config: &ServeConfig, home: Option<&Home>)
             check_settings(env, &config.node).await?;
         }
         storage::remember_first_token(env, config.first_token)?;
-        if let Some(warning) = first_token::warning(config.first_token.0) {
-            tracing::warn!(
-                "{warning}. If it is wrong, stop this node now, and replace it before it leads more partitions"
-            );
-        }
     }
     let highest = config.first_token.max(stored);
     if highest > FencingToken(1) {

@@ -129,7 +129,7 @@ fn bad_values_in_a_file_say_what_to_give() {
 #[test]
 fn a_first_token_above_the_limit_is_refused() {
     let above = limits::FIRST_TOKEN_MAX + 1;
-    assert!(resolve(&format!("first_token = {}", above - 1)).is_ok());
+    assert!(resolve(&format!("first_token = {}\nallow_large_tokens = true", above - 1)).is_ok());
     assert_eq!(
         resolve(&format!("first_token = {above}")),
         Err(ConfigError::FirstToken(above))
