@@ -23,8 +23,8 @@ use crate::node::{InitialState, KnownAddresses, restore};
 use crate::security::Credentials;
 use crate::status::{NodeInfo, NodeStatus};
 use crate::wire::backup::{BackupDecoder, MAGIC};
-pub(super) use marker::refuse_unfinished_restore;
 use marker::{DO_NOT_START, START_OVER};
+pub(super) use marker::{UNFINISHED_RESTORE, refuse_unfinished_restore};
 use summary::{NewCluster, Summary};
 
 /// The name of a cluster from `--rehearsal`.

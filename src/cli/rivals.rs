@@ -37,7 +37,7 @@ use crate::status::Topic;
 use crate::storage::{self, Home};
 
 /// The file in the new data directory with the addresses.
-const OLD_NODES: &str = "old-nodes";
+pub const OLD_NODES: &str = "old-nodes";
 /// Ends a line of that file if a rival was found at its address. The IP addresses of a host name come before it.
 const FOUND: &str = " found";
 const IF_BOTH_GRANTED: &str = "If both have granted locks, see \"Two clusters have run\" in OPERATIONS.md";

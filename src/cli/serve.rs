@@ -98,7 +98,9 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     let (with_parent, log_format) = (args.exit_with_parent, global.log_format);
     let config = args.resolve(global)?;
     let audit_log = config.security.audit_log.as_deref();
-    audit_log.map(data_dir::check_audit_log).transpose()?;
+    if let Some(path) = audit_log {
+        data_dir::check_audit_log(path, &config.data_dir)?;
+    }
     logging::start(log_format, logging::FILTER_NODE, audit_log)?;
     seams::raise_descriptor_limit();
     seams::check_descriptor_limit()?;

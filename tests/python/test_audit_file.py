@@ -24,8 +24,10 @@ def test_an_audit_log_is_never_a_data_file(tmp_path):
     moved.write_text("rows")
     for link, target in ("state.redb", moved), ("link", "state.redb"), ("dangling", "log.redb"):
         (tmp_path / link).symlink_to(target)
-    for name in "state.redb", "link", "dangling", "log.blobs":
-        assert "name of a data file" in kapu("serve", "--data-dir", tmp_path, "--audit-log", tmp_path / name, code=2)
+    (tmp_path / "hard").hardlink_to(moved)
+    aliases = ["link", "dangling", "moved", "hard"]
+    for name in *aliases, "state.redb", "log.blobs", "blobs.sqlite-shm", "unfinished-restore", "old-nodes":
+        assert "is a data file" in kapu("serve", "--data-dir", tmp_path, "--audit-log", tmp_path / name, code=2)
     assert moved.read_text() == "rows"
 
 

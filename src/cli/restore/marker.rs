@@ -11,7 +11,8 @@ use std::path::Path;
 use crate::cli::exit::{Exit, Failure};
 use crate::storage::file::sync_directory;
 
-const MARKER: &str = "unfinished-restore";
+/// The name of the marker.
+pub const UNFINISHED_RESTORE: &str = "unfinished-restore";
 /// What to do after a restore has failed in its writes.
 pub(super) const START_OVER: &str = "Delete all files in the data directory, and repeat the restore";
 /// Without the marker, nothing stops a node.
@@ -21,18 +22,18 @@ pub(super) const DO_NOT_START: &str =
 /// Creates the marker, and the directory if needed. Fails if another restore has created the marker.
 pub(super) fn create(data_dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(data_dir)?;
-    File::create_new(data_dir.join(MARKER))?;
+    File::create_new(data_dir.join(UNFINISHED_RESTORE))?;
     sync_directory(data_dir)
 }
 
 pub(super) fn remove(data_dir: &Path) -> io::Result<()> {
-    fs::remove_file(data_dir.join(MARKER))?;
+    fs::remove_file(data_dir.join(UNFINISHED_RESTORE))?;
     sync_directory(data_dir)
 }
 
 /// Refuses a data directory whose restore has begun and not ended.
 pub fn refuse_unfinished_restore(data_dir: &Path) -> Result<(), Failure> {
-    if !data_dir.join(MARKER).exists() {
+    if !data_dir.join(UNFINISHED_RESTORE).exists() {
         return Ok(());
     }
     Err(Failure::new(

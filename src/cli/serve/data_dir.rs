@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::cli::exit::{Exit, Failure};
+use crate::cli::restore::UNFINISHED_RESTORE;
+use crate::cli::rivals::OLD_NODES;
 use crate::cli::warnings::Warnings;
 use crate::clock::{Clock as _, SystemClock};
 use crate::status::Topic;
@@ -17,6 +19,13 @@ use crate::storage;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// As in Linux. Links may form a loop.
 const LINKS_MAX: usize = 40;
+/// The files that a data directory has only at times. `SQLite` creates the last two.
+const OTHER_FILES: [&str; 4] = [
+    UNFINISHED_RESTORE,
+    OLD_NODES,
+    "blobs.sqlite-journal",
+    "blobs.sqlite-shm",
+];
 const WARNING: &str =
     "its data directory was deleted, moved or replaced, so it loses its data when it stops; see its log";
 
@@ -63,15 +72,17 @@ pub fn warn_if_in_memory(data_dir: &Path) {
     }
 }
 
-/// Refuses an audit log with the name of a data file, also in another directory: that may belong to another node.
-pub fn check_audit_log(path: &Path) -> Result<(), Failure> {
+/// Refuses an audit log that is a data file of this node, or has the name of one: it may belong to another node.
+pub fn check_audit_log(path: &Path, data_dir: &Path) -> Result<(), Failure> {
     // The data file may be a link itself, or may not exist yet. So check each name on the way.
     let target = |link: &PathBuf| Some(link.with_file_name(link.read_link().ok()?));
     let mut paths = std::iter::successors(Some(path.to_owned()), target).take(LINKS_MAX);
-    if paths.any(|path| storage::file_names().any(|name| path.ends_with(name))) {
+    let names = || storage::file_names().chain(OTHER_FILES);
+    let is_in_data_dir = |id| names().any(|name| file_id(&data_dir.join(name)).is_ok_and(|found| found == id));
+    if paths.any(|path| names().any(|name| path.ends_with(name))) || file_id(path).is_ok_and(is_in_data_dir) {
         let message = format!(
-            "--audit-log {} has the name of a data file of kapu, which the lines would damage; choose another name, \
-             such as audit.log",
+            "--audit-log {} is a data file of kapu, or has the name of one. The lines would damage it; choose another \
+             file, such as audit.log",
             path.display()
         );
         return Err(Failure::new(Exit::Usage, message));
