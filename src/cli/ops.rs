@@ -299,7 +299,7 @@ pub async fn force_release(args: ForceReleaseArgs, client: &Client, output: Outp
         {
             let left = holder.expires_in_ms as f64 / 1000.0;
             note(format_args!(
-                "the lock stays closed for {left:.1} s, as the old holder has asked with --lock-delay; to open it now, repeat this with --skip-delay"
+                "the lock stays closed for {left:.1} s, because of a --lock-delay, a recovery or a restore; to open it now, repeat this with --skip-delay"
             ));
         }
     }

@@ -27,8 +27,7 @@ impl Resource {
 
     /// The number of the partition, if this is the name of a session.
     pub(super) fn named_partition(&self) -> Option<u32> {
-        let (number, _) = self.0.strip_prefix(SESSION_PREFIX)?.split_once('/')?;
-        number.parse().ok()
+        partition_in(&self.0)
     }
 }
 
@@ -39,6 +38,17 @@ impl Owner {
         let is_session = self.as_bytes().starts_with(SESSION_PREFIX.as_bytes());
         is_session.then(|| str::from_utf8(self.as_bytes()).ok())?
     }
+
+    /// The partition that this owner names, if it is a session.
+    #[cfg(feature = "node")]
+    pub(crate) fn session_partition(&self) -> Option<PartitionId> {
+        partition_in(self.session()?).map(PartitionId)
+    }
+}
+
+fn partition_in(session: &str) -> Option<u32> {
+    let (number, _) = session.strip_prefix(SESSION_PREFIX)?.split_once('/')?;
+    number.parse().ok()
 }
 
 impl Identity {

@@ -6,6 +6,8 @@ import re
 import shutil
 import subprocess
 
+from etcd import lease_pb2, lease_pb2_grpc, lock_pb2, lock_pb2_grpc
+
 from nodes import LONG_MS, TIMEOUT, Cluster, Node, environment, free_address, kapu, poll
 
 
@@ -30,6 +32,24 @@ def test_an_empty_cluster_neither_replaces_the_backup_nor_runs_beside_the_restor
         assert json.loads(kapu("restore", file, "--check", "--output=json"))["holds"] == 1
         assert "with the same name" in kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "new", code=1)
         assert "WARNING" in kapu("restore", file, "--pause=1s", "--data-dir", tmp_path / "new", "--rehearsal")
+
+
+def test_a_client_of_etcd_frees_its_locks_after_a_restore_with_other_partitions(tmp_path):
+    """Symptom: the unlock succeeded, but the lock stayed closed until the end of the lease."""
+    names = [f"lock-{number}" for number in range(8)]
+    with Cluster(tmp_path, [], partitions=2) as cluster, cluster.nodes[0].channel() as channel:
+        grant, lock = lease_pb2_grpc.LeaseStub(channel).LeaseGrant, lock_pb2_grpc.LockStub(channel).Lock
+        lease = grant(lease_pb2.LeaseGrantRequest(TTL=600), timeout=TIMEOUT).ID
+        keys = [lock(lock_pb2.LockRequest(name=name.encode(), lease=lease), timeout=TIMEOUT).key for name in names]
+        _, file = back_up_and_lose_the_disk(cluster)
+    kapu("restore", file, "--pause=1ms", "--partitions=7", "--data-dir", tmp_path / "1")
+    with Cluster(tmp_path, [], partitions=7) as cluster, cluster.nodes[0].channel() as channel:
+        node, unlock = cluster.nodes[0], lock_pb2_grpc.LockStub(channel).Unlock
+        for name, key in zip(names, keys):
+            unlock(lock_pb2.UnlockRequest(key=key.replace(b"%x" % lease, b"%x" % (lease ^ 1))), timeout=TIMEOUT)
+            assert node.holder(name)["is_lost"], "another lease cannot free it"
+            unlock(lock_pb2.UnlockRequest(key=key), timeout=TIMEOUT)
+            assert node.holder(name) is None
 
 
 def test_during_the_pause_an_extension_needs_its_token(tmp_path):

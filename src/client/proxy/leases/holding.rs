@@ -43,17 +43,24 @@ impl Proxy {
 
     /// Ends one hold of a lease, if it still exists. Returns false if the hold with `token` has another owner.
     pub async fn unlock(&self, id: LeaseId, resource: Resource, token: FencingToken) -> Result<bool, ClientError> {
-        let unlock = Command::Unlock {
-            owner: self.lock_owner(id, resource.partition(self.partitions)),
+        let unlock = |partition| Command::Unlock {
+            owner: self.lock_owner(id, partition),
             resource: resource.clone(),
             hold: HoldId::Token(token),
         };
-        if self.command(unlock).await? != Outcome::InvalidOwner {
+        let partition = resource.partition(self.partitions);
+        if self.command(unlock(partition)).await? != Outcome::InvalidOwner {
             return Ok(true);
         }
         // That is also the outcome if the hold has ended, and the lock has a new holder.
-        let holder = self.holder_with(&resource, token).await?;
-        Ok(holder.is_none_or(|holder| holder.is_lost))
+        let Some(holder) = self.holder_with(&resource, token).await? else {
+            return Ok(true);
+        };
+        // A restore can move a lock to another partition. Its owner still names the old one.
+        if let Some(old) = holder.owner.session_partition().filter(|old| *old != partition) {
+            self.command(unlock(old)).await?;
+        }
+        Ok(holder.is_lost)
     }
 
     /// The holder of `resource` that has `token`.
