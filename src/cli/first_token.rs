@@ -4,7 +4,8 @@ use crate::config::ConfigError;
 use crate::limits::{FIRST_TOKEN_MAX, TOKEN_EXACT_IN_JSON_MAX};
 use crate::types::FencingToken;
 
-/// Tokens can never be lowered. So a value that probably has too many digits needs `--allow-large-tokens`.
+/// Checks the range of the value. Tokens can never be lowered, so a value that probably has too many digits needs
+/// `--allow-large-tokens`.
 pub const fn check(token: u64, allows_large: bool) -> Result<FencingToken, ConfigError> {
     if token == 0 || token > FIRST_TOKEN_MAX {
         return Err(ConfigError::FirstToken(token));

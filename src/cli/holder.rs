@@ -142,7 +142,7 @@ pub async fn finish_unlocks<T>(
 
 /// The error of a wait with several requests. The last one may have had no effect, but an earlier one still can.
 pub fn unknown_if_attempt_lost(client: &Client, error: ClientError) -> ClientError {
-    if error.is_definite() && error.is_temporary() && client.has_lost_lock_attempt() {
+    if error.is_definite() && error.is_retryable_or_full() && client.has_lost_lock_attempt() {
         let last = format!("an attempt got no reply, and a later one failed: {error}");
         return ClientError::Unknown { last };
     }

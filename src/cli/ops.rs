@@ -189,7 +189,7 @@ async fn take(
         outcome if wait.is_zero() => return outcome,
         Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => {}
         Ok(outcome) if has_ended_unconfirmed(&wanted, &outcome) => {}
-        Err(error) if error.is_temporary() && error.is_definite() => {}
+        Err(error) if error.is_retryable_or_full() && error.is_definite() => {}
         outcome => return outcome,
     }
     if !is_new_owner {
@@ -299,7 +299,8 @@ pub async fn force_release(args: ForceReleaseArgs, client: &Client, output: Outp
         {
             let left = holder.expires_in_ms as f64 / 1000.0;
             note(format_args!(
-                "the lock stays closed for {left:.1} s, because of a --lock-delay, a recovery or a restore; to open it now, repeat this with --skip-delay"
+                "the lock stays closed for {left:.1} s, because its old holder may still use it (after --lock-delay, a recovery or a restore). \
+                 If that holder has stopped, repeat this with --skip-delay"
             ));
         }
     }

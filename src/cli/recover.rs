@@ -15,6 +15,7 @@ use crate::cli::rivals::OldCluster;
 use crate::cli::seams;
 use crate::cli::settings::DATA_DIR_DEFAULT;
 use crate::env::Env;
+use crate::limits;
 use crate::network::GrpcNetwork;
 use crate::node::{
     RecoverError, check_member, check_recovery, last_entries, longest_grant, lost_commits, recover, stored_cluster,
@@ -41,7 +42,7 @@ pub struct RecoverArgs {
     end_pause: bool,
     /// Needed if this node lacks some partitions, whose locks are then lost: 10^12 plus the highest token that clients
     /// have seen
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(2..))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(2..=limits::FIRST_TOKEN_MAX))]
     first_token: Option<u64>,
     /// Allow a --first-token above 2^53, although JavaScript rounds such numbers
     #[arg(long)]

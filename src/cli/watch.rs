@@ -100,7 +100,7 @@ pub async fn run(args: WatchArgs, client: &Client, output: Output) -> Result<Exi
                 }
                 continue;
             }
-            Err(error) if error.is_temporary() => {
+            Err(error) if error.is_retryable_or_full() => {
                 // All partitions report their errors.
                 let now = SystemClock.now();
                 if now >= silent_until {

@@ -142,9 +142,9 @@ impl ClientError {
         )
     }
 
-    /// Whether the same request may succeed later: the error [is retryable](Self::is_retryable), or a limit is reached.
-    #[must_use]
-    pub const fn is_temporary(&self) -> bool {
+    /// Whether a command that waits tries again after this error.
+    #[cfg(feature = "cli")]
+    pub(crate) const fn is_retryable_or_full(&self) -> bool {
         self.is_retryable() || matches!(self, Self::Full(_))
     }
 

@@ -34,7 +34,8 @@ pub use self::log::LastCommit;
 pub use self::memory_disk::MemoryDisk;
 pub(crate) use self::open::fit_log;
 pub use self::open::{
-    Home, Identity, Opened, Options, Purpose, admit, choose_log_engine, file_names, home, open, open_with, prepare,
+    Home, Identity, Opened, Options, Purpose, TEMPORARY_FILES, admit, choose_log_engine, file_names, home, open,
+    open_with, prepare,
 };
 pub use self::origin::{Founded, Origin};
 pub use self::recovery::{

@@ -123,6 +123,9 @@ impl Opened {
     }
 }
 
+/// The files that `SQLite` creates beside its data files. They may come and go while a node runs.
+pub const TEMPORARY_FILES: [&str; 2] = ["blobs.sqlite-journal", "blobs.sqlite-shm"];
+
 /// The names of the data files. This includes those of all log engines; a directory has those of only one.
 pub fn file_names() -> impl Iterator<Item = &'static str> {
     [LOG_FILE, STATE_FILE].into_iter().chain(engine_files())

@@ -46,6 +46,7 @@ impl Owner {
     }
 }
 
+/// The 7 in `.session/7/worker`.
 fn partition_in(session: &str) -> Option<u32> {
     let (number, _) = session.strip_prefix(SESSION_PREFIX)?.split_once('/')?;
     number.parse().ok()

@@ -227,6 +227,7 @@ def test_a_first_token_that_javascript_rounds_needs_a_second_flag(tmp_path):
     assert allow in kapu("restore", "--check", backup, *large, code=2)
     kapu("recover", "--dry-run", *data, *large, allow)
     kapu("restore", "--check", backup, *large, allow)
+    # The refused commands have stored nothing, so the first token is still 1.
     for name, flags, token in ("a", [], 1), ("b", [*large, allow], 2**53 + 1):
         with Cluster(tmp_path, flags, partitions=1) as cluster:
             reply = cluster.nodes[0].post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS)

@@ -11,7 +11,7 @@ use std::path::Path;
 use crate::cli::exit::{Exit, Failure};
 use crate::storage::file::sync_directory;
 
-/// The name of the marker.
+/// The marker's file name in the data directory.
 pub const UNFINISHED_RESTORE: &str = "unfinished-restore";
 /// What to do after a restore has failed in its writes.
 pub(super) const START_OVER: &str = "Delete all files in the data directory, and repeat the restore";

@@ -2,6 +2,8 @@
 //!
 //! The node still writes to its open files, but the next start would not find them. It does not stop, because these
 //! files may be the last copy of the locks.
+//!
+//! Also keeps the audit log out of these files.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
@@ -19,13 +21,6 @@ use crate::storage;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// As in Linux. Links may form a loop.
 const LINKS_MAX: usize = 40;
-/// The files that a data directory has only at times. `SQLite` creates the last two.
-const OTHER_FILES: [&str; 4] = [
-    UNFINISHED_RESTORE,
-    OLD_NODES,
-    "blobs.sqlite-journal",
-    "blobs.sqlite-shm",
-];
 const WARNING: &str =
     "its data directory was deleted, moved or replaced, so it loses its data when it stops; see its log";
 
@@ -72,22 +67,36 @@ pub fn warn_if_in_memory(data_dir: &Path) {
     }
 }
 
-/// Refuses an audit log that is a data file of this node, or has the name of one: it may belong to another node.
+/// Refuses an audit log that is a data file of this node. Also refuses the name of a data file in any directory,
+/// because another node may use that directory.
 pub fn check_audit_log(path: &Path, data_dir: &Path) -> Result<(), Failure> {
-    // The data file may be a link itself, or may not exist yet. So check each name on the way.
-    let target = |link: &PathBuf| Some(link.with_file_name(link.read_link().ok()?));
-    let mut paths = std::iter::successors(Some(path.to_owned()), target).take(LINKS_MAX);
-    let names = || storage::file_names().chain(OTHER_FILES);
-    let is_in_data_dir = |id| names().any(|name| file_id(&data_dir.join(name)).is_ok_and(|found| found == id));
-    if paths.any(|path| names().any(|name| path.ends_with(name))) || file_id(path).is_ok_and(is_in_data_dir) {
+    if has_reserved_name(path) || is_data_file(path, data_dir) {
         let message = format!(
-            "--audit-log {} is a data file of kapu, or has the name of one. The lines would damage it; choose another \
-             file, such as audit.log",
+            "--audit-log {} is a data file of kapu, or has the name of one. An audit log there would damage the data; \
+             choose another file, such as audit.log",
             path.display()
         );
         return Err(Failure::new(Exit::Usage, message));
     }
     Ok(())
+}
+
+/// The names of all files that a data directory may have.
+fn reserved_names() -> impl Iterator<Item = &'static str> {
+    let markers = [UNFINISHED_RESTORE, OLD_NODES];
+    storage::file_names().chain(storage::TEMPORARY_FILES).chain(markers)
+}
+
+/// The data file may be a link itself, or may not exist yet. So this checks each name on the way.
+fn has_reserved_name(path: &Path) -> bool {
+    let target = |link: &PathBuf| Some(link.with_file_name(link.read_link().ok()?));
+    let mut steps = std::iter::successors(Some(path.to_owned()), target).take(LINKS_MAX);
+    steps.any(|step| reserved_names().any(|name| step.ends_with(name)))
+}
+
+fn is_data_file(path: &Path, data_dir: &Path) -> bool {
+    let mut ids = reserved_names().filter_map(|name| file_id(&data_dir.join(name)).ok());
+    file_id(path).is_ok_and(|id| ids.any(|known| known == id))
 }
 
 fn file_id(path: &Path) -> std::io::Result<FileId> {

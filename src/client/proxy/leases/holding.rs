@@ -41,7 +41,7 @@ impl Proxy {
         Ok(token)
     }
 
-    /// Ends one hold of a lease, if it still exists. Returns false if the hold with `token` has another owner.
+    /// Ends one hold of a lease, if it still exists. Returns false if another owner has that hold, and has not lost it.
     pub async fn unlock(&self, id: LeaseId, resource: Resource, token: FencingToken) -> Result<bool, ClientError> {
         let unlock = |partition| Command::Unlock {
             owner: self.lock_owner(id, partition),
@@ -56,9 +56,11 @@ impl Proxy {
         let Some(holder) = self.holder_with(&resource, token).await? else {
             return Ok(true);
         };
-        // A restore can move a lock to another partition. Its owner still names the old one.
-        if let Some(old) = holder.owner.session_partition().filter(|old| *old != partition) {
-            self.command(unlock(old)).await?;
+        // The owner names the partition at the time of the grant. A restore can move the lock to another partition.
+        if let Some(old) = holder.owner.session_partition().filter(|old| *old != partition)
+            && self.command(unlock(old)).await? != Outcome::InvalidOwner
+        {
+            return Ok(true);
         }
         Ok(holder.is_lost)
     }
