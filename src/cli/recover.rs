@@ -44,7 +44,7 @@ pub struct RecoverArgs {
     /// have seen
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(2..=limits::FIRST_TOKEN_MAX))]
     first_token: Option<u64>,
-    /// Allow a --first-token above 2^53, although JavaScript rounds such numbers
+    /// Allow a --first-token above 2^52, although JavaScript rounds numbers above 2^53
     #[arg(long)]
     allow_large_tokens: bool,
     /// Do not ask for confirmation

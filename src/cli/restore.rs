@@ -63,7 +63,7 @@ pub struct RestoreArgs {
     /// Needed if the backup is not of the latest cluster: a number above all tokens granted so far
     #[arg(long, value_name = "N")]
     first_token: Option<u64>,
-    /// Allow a --first-token above 2^53, although JavaScript rounds such numbers
+    /// Allow a --first-token above 2^52, although JavaScript rounds numbers above 2^53
     #[arg(long)]
     allow_large_tokens: bool,
     /// Create a cluster named `rehearsal` for a test, while the old one still runs; the clients of the old one never

@@ -81,7 +81,7 @@ pub struct Settings {
     /// backup: greater than all tokens that were granted before. It is stored, and cannot be lowered [default: 1]
     #[arg(long, env = "KAPU_FIRST_TOKEN", value_name = "N")]
     pub first_token: Option<u64>,
-    /// Allow a --first-token above 2^53, although JavaScript rounds such numbers
+    /// Allow a --first-token above 2^52, although JavaScript rounds numbers above 2^53
     #[arg(long, env = "KAPU_ALLOW_LARGE_TOKENS", value_name = "BOOL", value_parser = BoolishValueParser::new())]
     #[arg(num_args = 0..=1, default_missing_value = "true", hide_possible_values = true)]
     pub allow_large_tokens: Option<bool>,

@@ -144,7 +144,7 @@ pub enum ConfigError {
     FirstToken(u64),
     /// The first fencing token probably has too many digits.
     #[error(
-        "the first token is {0}, which is above 2^53: JavaScript and some other readers of JSON would round the tokens, \
+        "the first token is {0}, which is above 2^52. JavaScript and jq 1.6 round numbers above 2^53, \
          and tokens can never be lowered again. Check the value; if it is right, add --allow-large-tokens"
     )]
     LargeFirstToken(u64),

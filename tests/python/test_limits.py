@@ -218,7 +218,7 @@ def test_an_error_repeats_only_the_start_of_a_long_name(node, path, message):
 
 def test_a_first_token_that_javascript_rounds_needs_a_second_flag(tmp_path):
     """Symptom: the warning about a mistyped value came when the value was stored, and could not be lowered."""
-    large, allow = ["--first-token", 2**53 + 1], "--allow-large-tokens"
+    large, allow = ["--first-token", 2**52 + 1], "--allow-large-tokens"
     data, backup = ["--data-dir", tmp_path / "1"], tmp_path / "backup"
     assert allow in kapu("serve", *data, *large, "--listen", free_address(), code=2)
     with Cluster(tmp_path, [], partitions=1) as cluster:
@@ -228,7 +228,7 @@ def test_a_first_token_that_javascript_rounds_needs_a_second_flag(tmp_path):
     kapu("recover", "--dry-run", *data, *large, allow)
     kapu("restore", "--check", backup, *large, allow)
     # The refused commands have stored nothing, so the first token is still 1.
-    for name, flags, token in ("a", [], 1), ("b", [*large, allow], 2**53 + 1):
+    for name, flags, token in ("a", [], 1), ("b", [*large, allow], 2**52 + 1):
         with Cluster(tmp_path, flags, partitions=1) as cluster:
             reply = cluster.nodes[0].post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS)
             assert reply.json()["fencing_token"] == token
