@@ -566,7 +566,7 @@ async fn a_recovery_knows_a_first_token_that_is_not_in_the_log() {
     node.exit().await;
     let single = single.copy();
     // This start has the right settings, but fails before it writes an entry.
-    let first = 1_u64 << 60;
+    let first = kapu::limits::FIRST_TOKEN_USUAL_MAX;
     let flags = ["--first-token", &first.to_string()];
     single.refuses_with(78, &flags, &["is a copy"]).await;
     let recover = ["recover", "--yes", "--pause=1ms", "--data-dir"];

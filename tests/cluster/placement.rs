@@ -115,7 +115,7 @@ async fn a_node_without_some_partitions_is_recovered_only_with_a_first_token() {
     }
     let low = recover(&["--yes", "--first-token", "4000"]).await;
     assert!(!low.status.success() && stderr(&low).contains("is too low"), "{low:?}");
-    let first = 1_u64 << 60;
+    let first = kapu::limits::FIRST_TOKEN_USUAL_MAX;
     let done = recover(&["--yes", "--first-token", &first.to_string()]).await;
     assert!(done.status.success(), "{done:?}");
     cluster.start_node(NodeId(4));
