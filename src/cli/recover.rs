@@ -8,14 +8,13 @@ use humantime::format_duration;
 
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::first_token;
+use crate::cli::first_token::FirstTokenArgs;
 use crate::cli::output::{note, print};
 use crate::cli::restore::refuse_unfinished_restore;
 use crate::cli::rivals::OldCluster;
 use crate::cli::seams;
 use crate::cli::settings::DATA_DIR_DEFAULT;
 use crate::env::Env;
-use crate::limits;
 use crate::network::GrpcNetwork;
 use crate::node::{
     RecoverError, check_member, check_recovery, last_entries, longest_grant, lost_commits, recover, stored_cluster,
@@ -40,13 +39,8 @@ pub struct RecoverArgs {
     /// End the pause of an earlier recovery; otherwise the longer pause counts
     #[arg(long)]
     end_pause: bool,
-    /// Needed if this node lacks some partitions, whose locks are then lost: 10^12 plus the highest token that clients
-    /// have seen
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(2..=limits::FIRST_TOKEN_MAX))]
-    first_token: Option<u64>,
-    /// Allow a --first-token above 2^52, although JavaScript rounds numbers above 2^53
-    #[arg(long)]
-    allow_large_tokens: bool,
+    #[command(flatten)]
+    first_token: FirstTokenArgs,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
@@ -60,8 +54,7 @@ pub struct RecoverArgs {
 /// # Errors
 /// [`Failure`] if the directory contains no node or is in use, or if the user does not confirm.
 pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Failure> {
-    let check = |token| first_token::check(token, args.allow_large_tokens);
-    let given_token = args.first_token.map(check).transpose()?;
+    let given_token = args.first_token.checked()?;
     check_directory(&args.data_dir)?;
     let env = seams::node_env(GrpcNetwork::default(), &args.data_dir)?;
     let home = stored_home(&env).map_err(refuse)?;

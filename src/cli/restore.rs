@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use crate::admin::BackupHeader;
 use crate::cli::exit::{Exit, Failure};
+use crate::cli::first_token::FirstTokenArgs;
 use crate::cli::output::{Output, note};
 use crate::cli::rivals::OldCluster;
-use crate::cli::{duration, first_token, seams};
+use crate::cli::{duration, seams};
 use crate::clock::{Clock as _, SystemClock, millis};
 use crate::config::LogEngine;
 use crate::limits;
@@ -60,12 +61,8 @@ pub struct RestoreArgs {
     /// How long the new cluster grants no locks after its start: your longest lease plus lock delay
     #[arg(long, value_name = "TIME", required_unless_present = "check", value_parser = duration::parse, allow_hyphen_values = true)]
     pause: Option<Duration>,
-    /// Needed if the backup is not of the latest cluster: a number above all tokens granted so far
-    #[arg(long, value_name = "N")]
-    first_token: Option<u64>,
-    /// Allow a --first-token above 2^52, although JavaScript rounds numbers above 2^53
-    #[arg(long)]
-    allow_large_tokens: bool,
+    #[command(flatten)]
+    first_token: FirstTokenArgs,
     /// Create a cluster named `rehearsal` for a test, while the old one still runs; the clients of the old one never
     /// continue with it
     #[arg(long)]
@@ -83,13 +80,13 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
     );
     data_dir.map(check_empty).transpose()?;
     let log_engine = args.log_engine.unwrap_or_default().checked()?;
-    let given_token = first_token::check(args.first_token.unwrap_or(1), args.allow_large_tokens)?;
+    let given_token = args.first_token.checked()?;
     let (header, restoration) = args.read()?;
     let mut summary = Summary::of(&header, &restoration);
     let first_token = restoration
         .first_token(millis(SystemClock.wall()))
         .ok_or_else(|| args.unusable("its fencing tokens are used up"))?;
-    let first_token = first_token.max(given_token);
+    let first_token = given_token.map_or(first_token, |given| given.max(first_token));
     let rows = restoration
         .finish(first_token, millis(pause))
         .map_err(|error| args.unusable(error))?;
