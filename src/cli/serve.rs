@@ -100,6 +100,7 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     let audit_log = config.security.audit_log.as_deref();
     if let Some(path) = audit_log {
         data_dir::check_audit_log(path, &config.data_dir)?;
+        data_dir::create_for_audit_log(path, &config.data_dir)?;
     }
     logging::start(log_format, logging::FILTER_NODE, audit_log)?;
     seams::raise_descriptor_limit();

@@ -18,6 +18,14 @@ def test_an_audit_log_that_loses_lines_fails_the_check(tmp_path):
         assert "audit log loses lines" in kapu("status", "--check", "--endpoints", node.address, code=1)
 
 
+def test_the_audit_log_may_be_in_a_new_data_directory(tmp_path):
+    """Symptom: the first start failed, because the directory did not exist yet."""
+    log = tmp_path / "1" / "audit.log"
+    with Cluster(tmp_path, ["--audit-log", log]) as cluster:
+        cluster.nodes[0].post("/v1/lock", resource="a", owner="x", ttl_ms=LONG_MS)
+        poll(lambda: '"granted"' in log.read_text())
+
+
 def test_an_audit_log_is_never_a_data_file(tmp_path):
     """Symptom: the node appended lines to its database, and did not start again."""
     moved = tmp_path / "moved"

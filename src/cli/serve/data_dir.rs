@@ -81,6 +81,15 @@ pub fn check_audit_log(path: &Path, data_dir: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Creates the data directory if the audit log is in it, because the audit log is opened before the data.
+pub fn create_for_audit_log(path: &Path, data_dir: &Path) -> Result<(), Failure> {
+    let absolute = |path| std::path::absolute(path).ok();
+    if absolute(path).as_deref().and_then(Path::parent) != absolute(data_dir).as_deref() {
+        return Ok(());
+    }
+    std::fs::create_dir_all(data_dir).map_err(|error| Failure::cannot_write(data_dir, &error))
+}
+
 /// The names of all files that a data directory may have.
 fn reserved_names() -> impl Iterator<Item = &'static str> {
     let markers = [UNFINISHED_RESTORE, OLD_NODES];
