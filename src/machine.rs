@@ -291,6 +291,10 @@ pub trait StateMachine: Send {
     fn pause_ms(&self) -> u64 {
         0
     }
+    /// The highest fencing token that it has granted or skipped, for the status.
+    fn last_token(&self) -> u64 {
+        0
+    }
     /// The longest time for which something that it has granted stays valid after `now`, in milliseconds. The pause of
     /// a recovery should be at least that long.
     fn longest_grant_ms(&self, _now: LogTime) -> u64 {

@@ -16,6 +16,8 @@ pub const SLOW_DISK_WARNING: &str =
 pub struct Findings {
     /// A hash of the access file, the CAs and the revocation lists in use. It should be equal on all nodes.
     pub security_hash: u64,
+    /// The highest `--first-token` that the node has stored; 1 if there is none, and zero in earlier versions.
+    pub first_token: u64,
     /// At most one for each topic, the most urgent first.
     pub warnings: Vec<Warning>,
 }
@@ -86,7 +88,7 @@ pub struct NodeStatus {
     pub predecessors: Vec<ClusterId>,
     /// A text for users: why the node does not take part in its cluster, or not completely. Empty if all is well.
     pub waits_for: String,
-    /// Its warnings, and a hash of its security files.
+    /// Its warnings, and settings that are compared between nodes.
     pub findings: Findings,
     /// The revision of the cluster map on this node: of two replies, the one with the greater revision is newer.
     pub map_revision: u64,
@@ -257,6 +259,8 @@ pub struct PartitionStatus {
     pub state_bytes: u64,
     /// For this time it grants nothing, after a recovery or a restore.
     pub pause_ms: u64,
+    /// All later grants have a higher fencing token.
+    pub last_token: u64,
 }
 
 impl PartitionStatus {

@@ -124,6 +124,28 @@ pub fn election_timeouts(view: &ClusterView) -> Option<String> {
     ))
 }
 
+/// Names the leaders that grant tokens below the `--first-token` of another node. A leader that has the value raises
+/// the tokens itself, and the raised tokens stay with the partition.
+pub fn low_tokens(view: &ClusterView) -> Option<String> {
+    let highest = view.statuses().max_by_key(|status| status.findings.first_token)?;
+    let (node, first) = (highest.node_id, highest.findings.first_token);
+    // Earlier versions report zero, and no tokens.
+    let lacks_it = |status: &&NodeStatus| (1..first).contains(&status.findings.first_token);
+    let lacking = BTreeSet::from_iter(view.statuses().filter(lacks_it).map(|status| status.node_id));
+    let low = view.leaders().filter(|(leader, replica)| {
+        lacking.contains(leader) && replica.last_token < first - 1 && Some(replica.partition) != view.system()
+    });
+    let leaders = BTreeSet::from_iter(low.map(|(leader, _)| leader));
+    (!leaders.is_empty()).then(|| {
+        format!(
+            "node {} grants fencing tokens below {first}, the --first-token of node {node}. A resource that has seen \
+             higher tokens refuses them. If the value is right, restart node {} with --first-token {first}",
+            list_nodes(&leaders),
+            list_nodes(&lacking)
+        )
+    })
+}
+
 /// Names a node with a much lower memory limit.
 pub fn memory_limits(view: &ClusterView) -> Option<String> {
     let [(low, small), (high, large)] = far_apart(view, |status| status.state_bytes_max)?;

@@ -78,6 +78,7 @@ fn problems(view: &ClusterView) -> Vec<String> {
     problems.extend(advice::unreached_nodes(view));
     problems.extend(advice::shared_address(view));
     problems.extend(advice::election_timeouts(view));
+    problems.extend(advice::low_tokens(view));
     problems.extend(advice::hidden_nodes(view));
     problems
 }

@@ -217,6 +217,7 @@ impl Core {
             applied_at: self.hlc,
             state_bytes: self.machine.bytes() as u64,
             pause_ms: self.machine.pause_ms(),
+            last_token: self.machine.last_token(),
         }
     }
 

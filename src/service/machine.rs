@@ -250,6 +250,10 @@ impl StateMachine for LockMachine {
         self.table.pause().map_or(0, |pause| pause.start.until(pause.end))
     }
 
+    fn last_token(&self) -> u64 {
+        self.table.last_token().0
+    }
+
     fn longest_grant_ms(&self, now: LogTime) -> u64 {
         self.table.longest_lease_ms(now)
     }

@@ -43,6 +43,7 @@ pub fn encode_status(status: NodeStatus) -> pb::StatusReply {
         predecessors: status.predecessors.iter().map(|cluster| cluster.0).collect(),
         waits_for: status.waits_for,
         security_hash: status.findings.security_hash,
+        first_token: status.findings.first_token,
         warnings: status.findings.warnings.into_iter().map(warning).collect(),
         map_revision: status.map_revision,
         level: status.level.0,
@@ -88,6 +89,7 @@ fn encode_partition(status: &PartitionStatus) -> pb::PartitionStatus {
         followers: status.followers.iter().map(encode_follower).collect(),
         state_bytes: status.state_bytes,
         pause_ms: status.pause_ms,
+        last_token: status.last_token,
     }
 }
 
@@ -157,6 +159,7 @@ pub fn decode_status(reply: pb::StatusReply) -> Result<NodeStatus, DecodeError> 
         waits_for: reply.waits_for,
         findings: Findings {
             security_hash: reply.security_hash,
+            first_token: reply.first_token,
             warnings: reply
                 .warnings
                 .into_iter()
@@ -194,6 +197,7 @@ fn decode_partition(status: &pb::PartitionStatus) -> Result<PartitionStatus, Dec
         applied_at: (status.applied_at != 0).then_some(Hlc(status.applied_at)),
         state_bytes: status.state_bytes,
         pause_ms: status.pause_ms,
+        last_token: status.last_token,
     })
 }
 

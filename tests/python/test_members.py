@@ -219,11 +219,14 @@ def test_a_follower_warns_if_its_leader_lacks_the_first_token(tmp_path, leader_h
         cluster.heal()
         follower = cluster.add_node(*flag)
         assert (token("a") >= 1000) == leader_has_it
+        check = kapu("status", "--check", "--endpoints", leader.address, code=None)
+        assert ("restart node 1 with --first-token 1000" in check) != leader_has_it, check
         # Before it leads, the follower applies all earlier entries.
         transfer = ["partition", "transfer", 0, "--to", 2, "--endpoints", leader.address]
         poll(lambda: kapu(*transfer, code=None), lambda _: follower.status()["leaders"] == [2])
         assert token("b") >= 1000
         assert follower.log.read_text().count(warning) == (0 if leader_has_it else 1)
+        poll(lambda: "--first-token" not in kapu("status", "--endpoints", leader.address, code=None))
 
 
 @pytest.mark.parametrize(("command", "nodes", "replication"), [("remove", 5, 5), ("drain", 4, 3)])

@@ -315,6 +315,7 @@ fn status() -> Bytes {
         applied_at: Some(Hlc(77)),
         state_bytes: 1_000_000,
         pause_ms: 1,
+        last_token: 7,
     };
     let status = NodeStatus {
         cluster: "test".to_owned(),

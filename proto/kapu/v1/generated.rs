@@ -2138,6 +2138,9 @@ pub struct StatusReply {
     /// The size of the rows that the node has received in snapshots since its start.
     #[prost(uint64, tag = "30")]
     pub snapshot_bytes: u64,
+    /// The highest --first-token that the node has stored; 1 if there is none, and zero in earlier versions.
+    #[prost(uint64, tag = "31")]
+    pub first_token: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Warning {
@@ -2236,6 +2239,9 @@ pub struct PartitionStatus {
     /// For this time it grants nothing, after a recovery or a restore.
     #[prost(uint64, tag = "21")]
     pub pause_ms: u64,
+    /// All later grants have a higher fencing token.
+    #[prost(uint64, tag = "22")]
+    pub last_token: u64,
 }
 /// The leader's information about a follower.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -141,6 +141,7 @@ fn status() -> NodeStatus {
         applied_at: None,
         state_bytes: 0,
         pause_ms: 0,
+        last_token: 0,
     };
     NodeStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -41,6 +41,25 @@ fn a_setting_is_reported_if_it_differs_by_more_than_a_factor_of_two() {
     }
 }
 
+#[test]
+fn only_a_leader_with_low_tokens_and_without_the_first_token_is_reported() {
+    for (own, last_token, is_reported) in [
+        (1, 998, true),
+        (999, 998, true),
+        (1, 999, false),
+        (1000, 0, false),
+        (0, 0, false),
+    ] {
+        let answer = |(node, role, first_token)| {
+            let mut status = status(node, &[(role, 1)]);
+            (status.findings.first_token, status.partitions[0].last_token) = (first_token, last_token);
+            (format!("h{node}:1"), Ok(status))
+        };
+        let view = ClusterView::of([(1, Role::Leader, own), (2, Role::Follower, 1000)].map(answer).into());
+        assert_eq!(low_tokens(&view).is_some(), is_reported, "{own} {last_token}");
+    }
+}
+
 /// Symptom: the first node of a new cluster was started, and `kapu status` pointed to `kapu recover`.
 #[test]
 fn nothing_is_lost_before_the_founding() {

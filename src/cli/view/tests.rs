@@ -29,6 +29,7 @@ pub fn status(node: u64, partitions: &[(Role, u64)]) -> NodeStatus {
         applied_at: Some(Hlc(1_795_687_200_123 << 16 | 7)),
         state_bytes: 1_500_000,
         pause_ms: 0,
+        last_token: 0,
     };
     NodeStatus {
         cluster: "kapu".into(),

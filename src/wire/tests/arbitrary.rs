@@ -277,6 +277,7 @@ pub fn partition_status() -> impl Strategy<Value = PartitionStatus> {
             applied_at: (numbers[6] % 4 != 0).then_some(Hlc(numbers[6])),
             state_bytes: numbers[0],
             pause_ms: numbers[1],
+            last_token: numbers[2],
             membership: Arc::new(membership),
             followers: followers
                 .into_iter()

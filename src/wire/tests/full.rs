@@ -47,6 +47,7 @@ fn partition(partition: u32) -> PartitionStatus {
         applied_at: Some(Hlc(u64::MAX)),
         state_bytes: u64::MAX,
         pause_ms: u64::MAX,
+        last_token: u64::MAX,
     }
 }
 
@@ -72,6 +73,7 @@ fn status(partitions: u32) -> NodeStatus {
         predecessors: vec![ClusterId(u64::MAX); limits::PREDECESSORS_MAX],
         findings: Findings {
             security_hash: u64::MAX,
+            first_token: u64::MAX,
             warnings: Topic::ALL
                 .map(|topic| Warning {
                     topic: topic.name().to_owned(),
