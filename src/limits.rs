@@ -457,7 +457,7 @@ pub const STATUS_NODES_MAX: usize = PEERS_HEARD_MAX;
 /// The maximum size of one partition in a status: numbers, its members, and the leader's information about each of
 /// them.
 pub const PARTITION_STATUS_BYTES_MAX: usize = 256 + PARTITION_MEMBERS_MAX * (ADDRESS_BYTES_MAX + 48);
-/// The maximum size of a node's status, in bytes. A client refuses greater ones.
+/// The maximum size of a node's status, and of its decoded lists, in bytes. A client refuses greater ones.
 pub const STATUS_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The maximum size of one group commit, in bytes.

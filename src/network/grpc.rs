@@ -4,7 +4,6 @@
 //! Invalid bytes end their stream or connection, never the listener. This module does not decode frames, and connects
 //! only on request.
 
-mod codec;
 mod receive;
 mod rest;
 #[cfg(test)]
@@ -30,8 +29,8 @@ use crate::limits;
 use crate::security::channel::{self, Channel, describe};
 use crate::security::{Security, TlsFailure};
 use crate::server::{self, Bounds, HttpSettings, descriptors_max};
+use crate::wire::RawCodec;
 use crate::wire::decode_refusal;
-use codec::RawCodec;
 use receive::{FrameService, PeerService};
 
 /// The number of frames between a sender and its stream. It is small, because waiting messages can still be combined

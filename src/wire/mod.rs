@@ -10,6 +10,7 @@
 pub mod admin;
 pub mod backup;
 pub mod batch;
+mod codec;
 mod failure;
 pub mod frame;
 mod heartbeat;
@@ -30,6 +31,7 @@ mod tests;
 mod writer;
 
 pub use batch::{Batch, decode_batch, encode_batch};
+pub(crate) use codec::RawCodec;
 pub use frame::{Frame, FrameHeader, decode_frame, encode_frame};
 pub use lock::{Logged, decode_logged, decode_query, encode_command, encode_query, encode_succession};
 pub use map::{decode_map, decode_map_command, encode_map, encode_map_command};
@@ -39,7 +41,7 @@ pub use reply::{
     outcome_to_reply,
 };
 pub use request::{decode_operation, decode_request, encode_request, timeout_for_node, timeout_for_wait, timeout_of};
-pub use status::{decode_status, encode_status};
+pub use status::{decode_status, encode_status, read_status};
 
 use crate::types::InvalidInput;
 

@@ -4,6 +4,9 @@
 
 use std::sync::Arc;
 
+use prost::Message as _;
+
+use super::reader::Fields;
 use super::snapshot::decode_membership;
 use super::{DecodeError, check_limit, pb};
 use crate::hlc::Hlc;
@@ -99,6 +102,34 @@ const fn encode_follower(follower: &FollowerStatus) -> pb::Follower {
         matched: follower.matched.0,
         live: follower.is_live,
     }
+}
+
+/// Decodes the bytes of a [`pb::StatusReply`], which may come from any program at the address of a node.
+///
+/// # Errors
+/// As [`decode_status`]. Also if the bytes are malformed, or would need too much memory.
+pub fn read_status(bytes: &[u8]) -> Result<NodeStatus, DecodeError> {
+    let (memory, limit) = (memory_of_lists(bytes)? as u64, limits::STATUS_BYTES_MAX as u64);
+    check_limit("the memory for the lists of a status", memory, limit)?;
+    decode_status(pb::StatusReply::decode(bytes).map_err(|_| DecodeError::Malformed("not a status"))?)
+}
+
+/// An element of a list needs only two bytes in the reply, but up to 70 times as much in memory. This counts each field
+/// as the largest element that it could be.
+fn memory_of_lists(status: &[u8]) -> Result<usize, DecodeError> {
+    const PARTITIONS: u32 = 6;
+    const SYSTEM: u32 = 11;
+    let (mut fields, mut memory) = (Fields::of(status), 0_usize);
+    while let Some(field) = fields.read()? {
+        memory = memory.saturating_add(size_of::<pb::PartitionStatus>());
+        if let PARTITIONS | SYSTEM = field.number {
+            let mut inner = field.message()?;
+            while inner.read()?.is_some() {
+                memory = memory.saturating_add(size_of::<pb::Follower>());
+            }
+        }
+    }
+    Ok(memory)
 }
 
 /// Decodes a status.

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use tonic::{Code, Status};
 
 use super::connection::Connection;
+use super::pipeline::Pipeline;
 use crate::admin::{AdminReply, AdminRequest, RemovalStep};
 use crate::clock::BoxFuture;
 use crate::error::{AdminError, Denied, LeaderHint, NotLeader};
-use crate::security::channel::Channel;
 use crate::types::{ClusterId, NodeId, PartitionId, Term};
 use crate::wire::admin::{decode_admission, encode_admit, encode_removal};
-use crate::wire::{decode_status, pb};
-use pb::cluster_service_client::ClusterServiceClient;
+use crate::wire::pb;
 
 impl Connection {
     /// Makes one attempt that ends when `timer` completes. Nodes of other clusters than `cluster` refuse the request;
@@ -31,7 +30,7 @@ impl Connection {
                 .pipeline()
                 .await
                 .map_err(|error| AdminError::Unreachable(error.reason()))?;
-            let answer = send(self.cluster_client(&pipeline), request, cluster).await;
+            let answer = send(self, &pipeline, request, cluster).await;
             answer.map_err(|status| error_of(&status))
         };
         tokio::select! {
@@ -43,10 +42,12 @@ impl Connection {
 }
 
 async fn send(
-    mut client: ClusterServiceClient<Channel>,
+    connection: &Connection,
+    pipeline: &Pipeline,
     request: AdminRequest,
     ClusterId(cluster_id): ClusterId,
 ) -> Result<AdminReply, Status> {
+    let mut client = connection.cluster_client(pipeline);
     match request {
         AdminRequest::Admit { id, node } => {
             let request = pb::AdmitNodeRequest {
@@ -70,14 +71,12 @@ async fn send(
             })
         }
         AdminRequest::Status(NodeId(node_id)) => {
-            let reply = client
-                .status(pb::StatusRequest {
-                    node_id,
-                    cluster_id,
-                    brief: false,
-                })
-                .await?;
-            let status = decode_status(reply.into_inner()).map_err(|error| Status::internal(error.to_string()))?;
+            let request = pb::StatusRequest {
+                node_id,
+                cluster_id,
+                brief: false,
+            };
+            let status = connection.ask_status(pipeline, request).await?;
             Ok(AdminReply::Status(Box::new(status)))
         }
         AdminRequest::Backup(step) => {

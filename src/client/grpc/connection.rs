@@ -10,7 +10,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use http::Uri;
+use http::uri::PathAndQuery;
+use prost::Message as _;
 use tokio::sync::{mpsc, watch};
+use tonic::client::Grpc;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
@@ -154,18 +157,15 @@ impl Connection {
     pub async fn status(self: &Arc<Self>, brief: bool, timer: BoxFuture<'static, ()>) -> Result<NodeStatus, CallError> {
         let ask = async {
             let pipeline = self.pipeline().await?;
-            let mut client = self.cluster_client(&pipeline);
-            let reply = client
-                .status(pb::StatusRequest {
-                    brief,
-                    ..Default::default()
-                })
-                .await;
-            let reply = reply.map_err(|status| match status.code() {
+            let request = pb::StatusRequest {
+                brief,
+                ..Default::default()
+            };
+            let reply = self.ask_status(&pipeline, request).await;
+            reply.map_err(|status| match status.code() {
                 Code::Unauthenticated => self.refused(&pipeline, status.message().to_owned()),
                 _ => self.lost(status.message().to_owned()),
-            })?;
-            wire::decode_status(reply.into_inner()).map_err(|error| self.lost(error.to_string()))
+            })
         };
         tokio::select! {
             biased;
@@ -174,7 +174,23 @@ impl Connection {
         }
     }
 
-    /// The client of the administration calls, on the connection of `pipeline`.
+    /// Does not use the generated client, which would allocate gigabytes for a reply with millions of empty partitions.
+    pub(super) async fn ask_status(
+        &self,
+        pipeline: &Pipeline,
+        request: pb::StatusRequest,
+    ) -> Result<NodeStatus, Status> {
+        let mut grpc = Grpc::with_origin(pipeline.channel().clone(), self.target.origin())
+            .max_decoding_message_size(limits::STATUS_BYTES_MAX);
+        let ready = grpc.ready().await;
+        ready.map_err(|error| Status::unknown(error.to_string()))?;
+        let path = PathAndQuery::from_static("/kapu.v1.ClusterService/Status");
+        let request = tonic::Request::new(request.encode_to_vec().into());
+        let reply = grpc.unary(request, path, wire::RawCodec).await?;
+        wire::read_status(reply.get_ref()).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// The client of the other administration calls, on the connection of `pipeline`.
     pub(super) fn cluster_client(&self, pipeline: &Pipeline) -> ClusterServiceClient<Channel> {
         ClusterServiceClient::with_origin(pipeline.channel().clone(), self.target.origin())
             .max_decoding_message_size(limits::STATUS_BYTES_MAX)

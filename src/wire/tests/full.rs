@@ -9,7 +9,7 @@ use crate::limits;
 use crate::raft::{FollowerStatus, Membership, Role};
 use crate::status::{Findings, NodeInfo, NodeStatus, PartitionStatus, Topic, Warning};
 use crate::types::{ClusterId, FeatureLevel, Index, NodeId, PartitionId, Term};
-use crate::wire::{decode_status, encode_status, pb};
+use crate::wire::{DecodeError, decode_status, encode_status, pb, read_status};
 
 fn address() -> String {
     "a".repeat(limits::ADDRESS_BYTES_MAX)
@@ -111,7 +111,32 @@ fn a_status_at_every_limit_is_accepted() {
         of_partition <= limits::PARTITION_STATUS_BYTES_MAX,
         "{of_partition} bytes"
     );
-    assert_eq!(decode_status(pb::StatusReply::decode(&*bytes).unwrap()), Ok(status));
+    assert_eq!(read_status(&bytes), Ok(status));
+}
+
+/// Symptom: 4 MiB of such a reply needed 528 MiB of memory, and a reply may have 64 MiB.
+#[test]
+fn a_status_with_millions_of_empty_elements_is_refused_before_it_is_decoded() {
+    let followers = pb::PartitionStatus {
+        followers: vec![pb::Follower::default(); 1000],
+        ..Default::default()
+    };
+    for (partitions, system, count) in [
+        (vec![pb::PartitionStatus::default()], None, 500_000),
+        (vec![followers.clone()], None, 3000),
+        (Vec::new(), Some(followers), 3000),
+    ] {
+        let part = pb::StatusReply {
+            partitions,
+            system,
+            ..Default::default()
+        };
+        let error = read_status(&part.encode_to_vec().repeat(count)).unwrap_err();
+        assert!(
+            matches!(error, DecodeError::OverLimit { what, .. } if what.contains("memory")),
+            "{error}"
+        );
+    }
 }
 
 /// One of nine nodes is being replaced: some partitions have the old node, others the new one.

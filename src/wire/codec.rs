@@ -1,6 +1,6 @@
 //! A gRPC codec for messages that are already encoded.
 //!
-//! [`crate::wire`] encodes and decodes the frames; gRPC only adds their length.
+//! gRPC only adds their length. So a decoder can check the limits before it allocates memory.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use tonic::Status;
@@ -8,7 +8,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 /// Passes messages through unchanged.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct RawCodec;
+pub struct RawCodec;
 
 impl Codec for RawCodec {
     type Encode = Bytes;
@@ -29,8 +29,8 @@ impl Encoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 
-    fn encode(&mut self, frame: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put(frame);
+    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put(message);
         Ok(())
     }
 }
