@@ -8,13 +8,13 @@ import threading
 class Relay:
     """Passes connections on to `target`. The first one that sends `marker` is silent until `release`.
 
-    With `disconnects`, its caller sees the end of the connection at once, and the target does not. `has_reacted` is
-    set when the target has then replied, or has closed the connection.
+    With `disconnects`, its caller sees the end of the connection at once, and the target does not. `has_replied` is
+    set when the target then sends a message. Pings and other frames of HTTP/2 do not count.
     """
 
     def __init__(self, address, target):
         self.marker, self.release, self.disconnects = None, threading.Event(), False
-        self.has_reacted = threading.Event()
+        self.has_replied = threading.Event()
         self.listener = socket.create_server(("127.0.0.1", int(address.split(":")[1])))
         threading.Thread(target=self.accept, args=[tuple(target.split(":"))], daemon=True).start()
 
@@ -24,34 +24,52 @@ class Relay:
                 caller, _ = self.listener.accept()
                 with contextlib.suppress(ConnectionError):
                     node, is_silent = socket.create_connection(target), threading.Event()
-                    for ends in (caller, node), (node, caller):
-                        threading.Thread(target=self.copy, args=[*ends, is_silent], daemon=True).start()
+                    for direction in self.pass_requests, self.pass_replies:
+                        threading.Thread(target=direction, args=[caller, node, is_silent], daemon=True).start()
 
-    def copy(self, source, sink, is_silent):
-        with contextlib.suppress(OSError), sink:
-            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while True:
-                data, has_marker = self.receive(source, is_silent)
-                if not data:
-                    break
-                sink.sendall(data)
-                # The other direction must not wait here, because it reports the reaction.
+    def pass_requests(self, caller, node, is_silent):
+        with sending_to(node):
+            while data := caller.recv(65536):
+                if has_marker := (marker := self.marker) and marker in data:
+                    self.marker = None
+                    is_silent.set()
+                    if self.disconnects:
+                        caller.shutdown(socket.SHUT_RDWR)
+                self.wait_if(is_silent)
+                node.sendall(data)
                 if self.disconnects and has_marker:
                     # A node may drop requests that arrive together with the end of their connection.
-                    self.has_reacted.wait()
-            sink.shutdown(socket.SHUT_RDWR)
-        if is_silent.is_set():
-            self.has_reacted.set()
+                    self.has_replied.wait()
+            self.wait_if(is_silent)
 
-    def receive(self, source, is_silent):
-        """Returns the next bytes, and whether they contain the marker. The end of the connection waits, too."""
-        data = source.recv(65536)
-        has_marker = (marker := self.marker) and marker in data
-        if has_marker:
-            self.marker = None
-            is_silent.set()
-            if self.disconnects:
-                source.shutdown(socket.SHUT_RDWR)
+    def pass_replies(self, caller, node, is_silent):
+        with sending_to(caller):
+            while data := node.recv(65536):
+                self.wait_if(is_silent)
+                if not (self.disconnects and is_silent.is_set()):
+                    caller.sendall(data)
+                elif has_data_frame(data):
+                    self.has_replied.set()
+            self.wait_if(is_silent)
+
+    def wait_if(self, is_silent):
         if is_silent.is_set():
             self.release.wait()
-        return data, has_marker
+
+
+@contextlib.contextmanager
+def sending_to(sink):
+    """Ends the connection when the block ends."""
+    with contextlib.suppress(OSError), sink:
+        sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        yield
+        sink.shutdown(socket.SHUT_RDWR)
+
+
+def has_data_frame(frames):
+    """A frame of HTTP/2 has a head of 9 bytes. It begins with the length in 3 bytes, and the type."""
+    while len(frames) >= 9:
+        if frames[3] == 0:
+            return True
+        frames = frames[9 + int.from_bytes(frames[:3], "big") :]
+    return False
