@@ -57,6 +57,7 @@ const CRATE_USERS: [(&str, &[&str], &str); 5] = [
             "src/security/channel",
             "src/network/grpc",
             "src/client/grpc",
+            "src/wire/codec",
         ],
         "use the traits Network and Caller instead of gRPC",
     ),
