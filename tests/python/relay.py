@@ -8,13 +8,13 @@ import threading
 class Relay:
     """Passes connections on to `target`. The first one that sends `marker` is silent until `release`.
 
-    With `disconnects`, its caller sees the end of the connection at once, and the target does not. `has_replied` is
-    set when the target then sends a message. Pings and other frames of HTTP/2 do not count.
+    With `disconnects`, its caller sees the end of the connection at once, and the target does not. `has_reacted` is
+    set when the target then sends a message, or closes the connection. Pings and other frames of HTTP/2 do not count.
     """
 
     def __init__(self, address, target):
         self.marker, self.release, self.disconnects = None, threading.Event(), False
-        self.has_replied = threading.Event()
+        self.has_reacted = threading.Event()
         self.listener = socket.create_server(("127.0.0.1", int(address.split(":")[1])))
         threading.Thread(target=self.accept, args=[tuple(target.split(":"))], daemon=True).start()
 
@@ -39,7 +39,7 @@ class Relay:
                 node.sendall(data)
                 if self.disconnects and has_marker:
                     # A node may drop requests that arrive together with the end of their connection.
-                    self.has_replied.wait()
+                    self.has_reacted.wait()
             self.wait_if(is_silent)
 
     def pass_replies(self, caller, node, is_silent):
@@ -49,8 +49,10 @@ class Relay:
                 if not (self.disconnects and is_silent.is_set()):
                     caller.sendall(data)
                 elif has_data_frame(data):
-                    self.has_replied.set()
+                    self.has_reacted.set()
             self.wait_if(is_silent)
+        if is_silent.is_set():
+            self.has_reacted.set()
 
     def wait_if(self, is_silent):
         if is_silent.is_set():

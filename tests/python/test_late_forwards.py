@@ -85,7 +85,8 @@ def test_a_late_copy_of_a_proclaim_does_not_undo_the_next_one(relayed, name):
             election.Proclaim(ProclaimRequest(leader=key, value=value), timeout=TIMEOUT)
         assert relay.marker is None
         relay.release.set()
-        assert relay.has_replied.wait(TIMEOUT)
+        # If Proclaim has waited, the leader has closed the silent connection. Otherwise it replies to the late copy.
+        assert relay.has_reacted.wait(TIMEOUT)
         # The read must not pass the late copy.
         leader.post("/v1/lock", resource="other", owner="a", ttl_ms=LONG_MS)
         assert election.Leader(LeaderRequest(name=name.encode()), timeout=TIMEOUT).kv.value == b"newer value"
