@@ -190,10 +190,11 @@ impl Connection {
         wire::read_status(reply.get_ref()).map_err(|error| Status::internal(error.to_string()))
     }
 
-    /// The client of the other administration calls, on the connection of `pipeline`.
+    /// The client of the other administration calls, on the connection of `pipeline`. Their largest reply is a part of
+    /// a backup, which has as many rows as a frame of a snapshot.
     pub(super) fn cluster_client(&self, pipeline: &Pipeline) -> ClusterServiceClient<Channel> {
         ClusterServiceClient::with_origin(pipeline.channel().clone(), self.target.origin())
-            .max_decoding_message_size(limits::STATUS_BYTES_MAX)
+            .max_decoding_message_size(limits::FRAME_BYTES_MAX)
     }
 
     /// The open stream; opens one if there is none.
