@@ -259,7 +259,7 @@ pub struct PartitionStatus {
     pub state_bytes: u64,
     /// For this time it grants nothing, after a recovery or a restore.
     pub pause_ms: u64,
-    /// All later grants have a higher fencing token.
+    /// The highest fencing token that it has granted or skipped; zero in the system partition and in earlier versions.
     pub last_token: u64,
 }
 

@@ -41,7 +41,7 @@ pub use reply::{
     outcome_to_reply,
 };
 pub use request::{decode_operation, decode_request, encode_request, timeout_for_node, timeout_for_wait, timeout_of};
-pub use status::{decode_status, encode_status, read_status};
+pub use status::{decode_status, decode_status_bytes, encode_status};
 
 use crate::types::InvalidInput;
 

@@ -108,14 +108,14 @@ const fn encode_follower(follower: &FollowerStatus) -> pb::Follower {
 ///
 /// # Errors
 /// As [`decode_status`]. Also if the bytes are malformed, or would need too much memory.
-pub fn read_status(bytes: &[u8]) -> Result<NodeStatus, DecodeError> {
+pub fn decode_status_bytes(bytes: &[u8]) -> Result<NodeStatus, DecodeError> {
     let (memory, limit) = (memory_of_lists(bytes)? as u64, limits::STATUS_BYTES_MAX as u64);
     check_limit("the memory for the lists of a status", memory, limit)?;
     decode_status(pb::StatusReply::decode(bytes).map_err(|_| DecodeError::Malformed("not a status"))?)
 }
 
 /// An element of a list needs only two bytes in the reply, but up to 70 times as much in memory. This counts each field
-/// as the largest element that it could be.
+/// as the largest element that it could be. Only partitions have lists inside.
 fn memory_of_lists(status: &[u8]) -> Result<usize, DecodeError> {
     const PARTITIONS: u32 = 6;
     const SYSTEM: u32 = 11;
@@ -132,7 +132,7 @@ fn memory_of_lists(status: &[u8]) -> Result<usize, DecodeError> {
     Ok(memory)
 }
 
-/// Decodes a status.
+/// Converts a reply that is in memory already. For bytes from the network, use [`decode_status_bytes`].
 ///
 /// # Errors
 /// [`DecodeError`] if the node is missing, if a role is unknown, or if there are more nodes or partitions than the

@@ -182,7 +182,7 @@ fn of_clients_and_nodes() -> Vec<Decoder> {
         },
         Decoder {
             name: "status",
-            decode: |bytes| wire::read_status(bytes).is_ok(),
+            decode: |bytes| wire::decode_status_bytes(bytes).is_ok(),
             good: vec![status()],
             memory_per_byte: 128,
             input_bytes_max: limits::STATUS_BYTES_MAX,

@@ -174,7 +174,7 @@ impl Connection {
         }
     }
 
-    /// Does not use the generated client, which would allocate gigabytes for a reply with millions of empty partitions.
+    /// Requests the status. The generated client would allocate gigabytes for a reply with millions of partitions.
     pub(super) async fn ask_status(
         &self,
         pipeline: &Pipeline,
@@ -187,7 +187,7 @@ impl Connection {
         let path = PathAndQuery::from_static("/kapu.v1.ClusterService/Status");
         let request = tonic::Request::new(request.encode_to_vec().into());
         let reply = grpc.unary(request, path, wire::RawCodec).await?;
-        wire::read_status(reply.get_ref()).map_err(|error| Status::internal(error.to_string()))
+        wire::decode_status_bytes(reply.get_ref()).map_err(|error| Status::internal(error.to_string()))
     }
 
     /// The client of the other administration calls, on the connection of `pipeline`. Their largest reply is a part of

@@ -9,7 +9,7 @@ use crate::limits;
 use crate::raft::{FollowerStatus, Membership, Role};
 use crate::status::{Findings, NodeInfo, NodeStatus, PartitionStatus, Topic, Warning};
 use crate::types::{ClusterId, FeatureLevel, Index, NodeId, PartitionId, Term};
-use crate::wire::{DecodeError, decode_status, encode_status, pb, read_status};
+use crate::wire::{DecodeError, decode_status, decode_status_bytes, encode_status, pb};
 
 fn address() -> String {
     "a".repeat(limits::ADDRESS_BYTES_MAX)
@@ -111,7 +111,7 @@ fn a_status_at_every_limit_is_accepted() {
         of_partition <= limits::PARTITION_STATUS_BYTES_MAX,
         "{of_partition} bytes"
     );
-    assert_eq!(read_status(&bytes), Ok(status));
+    assert_eq!(decode_status_bytes(&bytes), Ok(status));
 }
 
 /// Symptom: 4 MiB of such a reply needed 528 MiB of memory, and a reply may have 64 MiB.
@@ -131,7 +131,7 @@ fn a_status_with_millions_of_empty_elements_is_refused_before_it_is_decoded() {
             system,
             ..Default::default()
         };
-        let error = read_status(&part.encode_to_vec().repeat(count)).unwrap_err();
+        let error = decode_status_bytes(&part.encode_to_vec().repeat(count)).unwrap_err();
         assert!(
             matches!(error, DecodeError::OverLimit { what, .. } if what.contains("memory")),
             "{error}"
