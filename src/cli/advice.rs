@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 
 use crate::cli::view::ClusterView;
-use crate::limits::{PARTITION_TIME_AHEAD_MS_MAX, TOLERANT_VOTERS_MIN};
+use crate::limits::{FIRST_TOKEN_USUAL_MAX, PARTITION_TIME_AHEAD_MS_MAX, TOLERANT_VOTERS_MIN};
 use crate::raft::FollowerStatus;
 use crate::status::{NodeInfo, NodeStatus, PartitionStatus};
 use crate::types::{NodeId, list_nodes};
@@ -129,17 +129,25 @@ pub fn election_timeouts(view: &ClusterView) -> Option<String> {
 pub fn low_tokens(view: &ClusterView) -> Option<String> {
     let highest = view.statuses().max_by_key(|status| status.findings.first_token)?;
     let (node, first) = (highest.node_id, highest.findings.first_token);
-    // Earlier versions report zero, and no tokens.
-    let lacks_it = |status: &&NodeStatus| (1..first).contains(&status.findings.first_token);
-    let lacking = BTreeSet::from_iter(view.statuses().filter(lacks_it).map(|status| status.node_id));
-    let low = view.leaders().filter(|(leader, replica)| {
-        lacking.contains(leader) && replica.last_token < first - 1 && Some(replica.partition) != view.system()
-    });
+    // An earlier version reports neither its first token nor its last ones, so it is skipped.
+    let lacks_first = |status: &&NodeStatus| status.findings.first_token != 0 && status.findings.first_token < first;
+    let lacking = BTreeSet::from_iter(view.statuses().filter(lacks_first).map(|status| status.node_id));
+    let is_low = |replica: &PartitionStatus| {
+        replica.last_token.saturating_add(1) < first && Some(replica.partition) != view.system()
+    };
+    let low = view
+        .leaders()
+        .filter(|(leader, replica)| lacking.contains(leader) && is_low(replica));
     let leaders = BTreeSet::from_iter(low.map(|(leader, _)| leader));
+    let second_flag = if first > FIRST_TOKEN_USUAL_MAX {
+        " --allow-large-tokens"
+    } else {
+        ""
+    };
     (!leaders.is_empty()).then(|| {
         format!(
-            "node {} grants fencing tokens below {first}, the --first-token of node {node}. A resource that has seen \
-             higher tokens refuses them. If the value is right, restart node {} with --first-token {first}",
+            "node {} grants fencing tokens below {first}, the --first-token of node {node}. A storage that has seen higher \
+             tokens refuses the low ones. The value cannot be lowered, so restart node {} with --first-token {first}{second_flag}",
             list_nodes(&leaders),
             list_nodes(&lacking)
         )

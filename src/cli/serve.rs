@@ -171,7 +171,7 @@ async fn serve(config: ServeConfig, mut signals: Signals, with_parent: bool) -> 
     let node = tokio::select! {
         biased;
         _ = signals.next() => return Ok(Exit::Yes),
-        node = start::start(env, home, &config, &credentials, &warnings) => node?,
+        node = start::start(env, home, &config, &credentials, &warnings.findings) => node?,
     };
     data_dir::warn_if_in_memory(&config.data_dir);
     let clients = match Clients::listen(&config, &node, network, warnings.findings.subscribe()).await {

@@ -41,23 +41,36 @@ fn a_setting_is_reported_if_it_differs_by_more_than_a_factor_of_two() {
     }
 }
 
+/// The warning if node 1 leads with these values, and node 2 has the first token `highest`.
+fn low_tokens_of(own: u64, last_token: u64, highest: u64) -> Option<String> {
+    let answer = |(node, role, first_token)| {
+        let mut status = status(node, &[(role, 1)]);
+        (status.findings.first_token, status.partitions[0].last_token) = (first_token, last_token);
+        (format!("h{node}:1"), Ok(status))
+    };
+    low_tokens(&ClusterView::of(
+        [(1, Role::Leader, own), (2, Role::Follower, highest)]
+            .map(answer)
+            .into(),
+    ))
+}
+
 #[test]
 fn only_a_leader_with_low_tokens_and_without_the_first_token_is_reported() {
-    for (own, last_token, is_reported) in [
-        (1, 998, true),
-        (999, 998, true),
-        (1, 999, false),
-        (1000, 0, false),
-        (0, 0, false),
-    ] {
-        let answer = |(node, role, first_token)| {
-            let mut status = status(node, &[(role, 1)]);
-            (status.findings.first_token, status.partitions[0].last_token) = (first_token, last_token);
-            (format!("h{node}:1"), Ok(status))
-        };
-        let view = ClusterView::of([(1, Role::Leader, own), (2, Role::Follower, 1000)].map(answer).into());
-        assert_eq!(low_tokens(&view).is_some(), is_reported, "{own} {last_token}");
-    }
+    assert!(
+        low_tokens_of(999, 998, 1000)
+            .unwrap()
+            .ends_with("restart node 1 with --first-token 1000")
+    );
+    assert_eq!(low_tokens_of(1, 999, 1000), None, "its next token is high enough");
+    assert_eq!(low_tokens_of(1000, 0, 1000), None, "it raises the tokens itself");
+    assert_eq!(low_tokens_of(0, 0, 1000), None, "an earlier version");
+}
+
+#[test]
+fn the_advice_for_a_large_first_token_has_both_flags() {
+    let advice = low_tokens_of(1, 0, FIRST_TOKEN_USUAL_MAX + 1).unwrap();
+    assert!(advice.ends_with(" --allow-large-tokens"), "{advice}");
 }
 
 /// Symptom: the first node of a new cluster was started, and `kapu status` pointed to `kapu recover`.

@@ -3,6 +3,8 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use tokio::sync::watch;
+
 use super::join::join;
 use super::not_started;
 use crate::cli::exit::{Exit, Failure};
@@ -10,13 +12,12 @@ use crate::cli::output::note;
 use crate::cli::restore::refuse_unfinished_restore;
 use crate::cli::rivals;
 use crate::cli::settings::ServeConfig;
-use crate::cli::warnings::Warnings;
 use crate::client::Client;
 use crate::env::Env;
 use crate::error::CallError;
 use crate::node::{Node, StartError, check_settings};
 use crate::security::Credentials;
-use crate::status::NodeStatus;
+use crate::status::{Findings, NodeStatus};
 use crate::storage::{self, Home};
 use crate::types::FencingToken;
 use crate::{server, service};
@@ -33,7 +34,7 @@ pub async fn start(
     home: Option<Home>,
     config: &ServeConfig,
     credentials: &Credentials,
-    warnings: &Warnings,
+    findings: &watch::Sender<Findings>,
 ) -> Result<Node, Failure> {
     if let Some(Ok(other)) = status_at_own_address(config, credentials).await {
         return Err(Failure::new(
@@ -52,9 +53,7 @@ pub async fn start(
     let first_token = raise_first_token(&env, config, home.as_ref())
         .await
         .map_err(not_started)?;
-    warnings
-        .findings
-        .send_modify(|findings| findings.first_token = first_token.0);
+    findings.send_modify(|findings| findings.first_token = first_token.0);
     // A restore may have begun since the first check.
     refuse_unfinished_restore(&config.data_dir)?;
     let builder = service::builder(env.clone(), config.node.clone(), first_token);
