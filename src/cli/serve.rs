@@ -3,6 +3,7 @@
 //! The exit code is 0 after a signal, and 1 if the node could not start. It is 74 if the node failed later, even during
 //! the stop, and 78 if it needs an operator: then a service manager must not restart it.
 
+mod audit_path;
 mod data_dir;
 mod discover;
 mod join;
@@ -99,8 +100,7 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<Exit, Failure> {
     let config = args.resolve(global)?;
     let audit_log = config.security.audit_log.as_deref();
     if let Some(path) = audit_log {
-        data_dir::check_audit_log(path, &config.data_dir)?;
-        data_dir::create_for_audit_log(path, &config.data_dir)?;
+        audit_path::prepare(path, &config.data_dir)?;
     }
     logging::start(log_format, logging::FILTER_NODE, audit_log)?;
     seams::raise_descriptor_limit();

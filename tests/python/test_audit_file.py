@@ -4,6 +4,8 @@ import fcntl
 import os
 import signal
 
+import pytest
+
 from nodes import LONG_MS, Cluster, kapu, poll
 
 
@@ -18,10 +20,14 @@ def test_an_audit_log_that_loses_lines_fails_the_check(tmp_path):
         assert "audit log loses lines" in kapu("status", "--check", "--endpoints", node.address, code=1)
 
 
-def test_the_audit_log_may_be_in_a_new_data_directory(tmp_path):
+@pytest.mark.parametrize("path", ["new/1/audit.log", "new/1/../1/audit.log", "new/audit.log"])
+def test_the_audit_log_may_be_in_or_beside_a_new_data_directory(tmp_path, path):
     """Symptom: the first start failed, because the directory did not exist yet."""
-    log = tmp_path / "1" / "audit.log"
-    with Cluster(tmp_path, ["--audit-log", log]) as cluster:
+    log = tmp_path / path
+    cluster = Cluster(tmp_path, ["--audit-log", log])
+    flags = cluster.nodes[0].flags
+    flags[flags.index("--data-dir") + 1] = tmp_path / "new/1"
+    with cluster:
         cluster.nodes[0].post("/v1/lock", resource="a", owner="x", ttl_ms=LONG_MS)
         poll(lambda: '"granted"' in log.read_text())
 

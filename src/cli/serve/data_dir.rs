@@ -2,25 +2,18 @@
 //!
 //! The node still writes to its open files, but the next start would not find them. It does not stop, because these
 //! files may be the last copy of the locks.
-//!
-//! Also keeps the audit log out of these files.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::restore::UNFINISHED_RESTORE;
-use crate::cli::rivals::OLD_NODES;
 use crate::cli::warnings::Warnings;
 use crate::clock::{Clock as _, SystemClock};
 use crate::status::Topic;
 use crate::storage;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// As in Linux. Links may form a loop.
-const LINKS_MAX: usize = 40;
 const WARNING: &str =
     "its data directory was deleted, moved or replaced, so it loses its data when it stops; see its log";
 
@@ -67,48 +60,7 @@ pub fn warn_if_in_memory(data_dir: &Path) {
     }
 }
 
-/// Refuses an audit log that is a data file of this node. Also refuses the name of a data file in any directory,
-/// because another node may use that directory.
-pub fn check_audit_log(path: &Path, data_dir: &Path) -> Result<(), Failure> {
-    if has_reserved_name(path) || is_data_file(path, data_dir) {
-        let message = format!(
-            "--audit-log {} is a data file of kapu, or has the name of one. An audit log there would damage the data; \
-             choose another file, such as audit.log",
-            path.display()
-        );
-        return Err(Failure::new(Exit::Usage, message));
-    }
-    Ok(())
-}
-
-/// Creates the data directory if the audit log is in it, because the audit log is opened before the data.
-pub fn create_for_audit_log(path: &Path, data_dir: &Path) -> Result<(), Failure> {
-    let absolute = |path| std::path::absolute(path).ok();
-    if absolute(path).as_deref().and_then(Path::parent) != absolute(data_dir).as_deref() {
-        return Ok(());
-    }
-    std::fs::create_dir_all(data_dir).map_err(|error| Failure::cannot_write(data_dir, &error))
-}
-
-/// The names of all files that a data directory may have.
-fn reserved_names() -> impl Iterator<Item = &'static str> {
-    let markers = [UNFINISHED_RESTORE, OLD_NODES];
-    storage::file_names().chain(storage::TEMPORARY_FILES).chain(markers)
-}
-
-/// The data file may be a link itself, or may not exist yet. So this checks each name on the way.
-fn has_reserved_name(path: &Path) -> bool {
-    let target = |link: &PathBuf| Some(link.with_file_name(link.read_link().ok()?));
-    let mut steps = std::iter::successors(Some(path.to_owned()), target).take(LINKS_MAX);
-    steps.any(|step| reserved_names().any(|name| step.ends_with(name)))
-}
-
-fn is_data_file(path: &Path, data_dir: &Path) -> bool {
-    let mut ids = reserved_names().filter_map(|name| file_id(&data_dir.join(name)).ok());
-    file_id(path).is_ok_and(|id| ids.any(|known| known == id))
-}
-
-fn file_id(path: &Path) -> std::io::Result<FileId> {
+pub fn file_id(path: &Path) -> std::io::Result<FileId> {
     path.metadata().map(|file| (file.dev(), file.ino()))
 }
 
