@@ -54,8 +54,8 @@ pub const GRANTS_PER_MS_MAX: u64 = 1_000;
 pub const REVISIONS_SKIPPED: u64 = 1 << 32;
 /// The maximum first token of a cluster that replaces another one. It leaves enough tokens for more than 2^62 grants.
 pub const FIRST_TOKEN_MAX: u64 = 1 << 62;
-/// A greater `--first-token` needs `--allow-large-tokens`. JavaScript rounds numbers above 2^53, and tokens need room
-/// to grow. A greater value is not forbidden, because clients may have seen such tokens.
+/// The highest `--first-token` without `--allow-large-tokens`. It leaves 2^52 tokens below 2^53, above which JavaScript
+/// rounds numbers. A greater value is not forbidden, because clients may have seen such tokens.
 pub const FIRST_TOKEN_USUAL_MAX: u64 = 1 << 52;
 /// While leases are held and no commands are proposed, the minimum pause between two stamps of log time, in
 /// milliseconds. If the next leader has restarted, leases become longer by the time since the last stamp. It is less

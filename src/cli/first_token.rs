@@ -7,8 +7,8 @@ use crate::types::FencingToken;
 /// The flags of `recover` and `restore`. Those of `serve` are settings, which a file can also give.
 #[derive(Debug, clap::Args)]
 pub struct FirstTokenArgs {
-    /// Grant no lower fencing token: 10^12 plus the highest that clients have seen. Needed if the data lacks
-    /// partitions, or if the cluster was recovered or restored after the data was saved
+    /// The lowest fencing token to grant. Use the highest token that clients have seen, plus 10^12. Needed if the data
+    /// lacks partitions, or if the cluster was recovered or restored after the data was saved
     #[arg(long, value_name = "N")]
     first_token: Option<u64>,
     /// Allow a --first-token above 2^52, although JavaScript rounds numbers above 2^53

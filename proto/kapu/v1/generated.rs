@@ -2239,7 +2239,7 @@ pub struct PartitionStatus {
     /// For this time it grants nothing, after a recovery or a restore.
     #[prost(uint64, tag = "21")]
     pub pause_ms: u64,
-    /// All later grants have a higher fencing token.
+    /// The highest fencing token that it has granted or skipped; zero in the system partition and in earlier versions.
     #[prost(uint64, tag = "22")]
     pub last_token: u64,
 }

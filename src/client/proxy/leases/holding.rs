@@ -41,7 +41,7 @@ impl Proxy {
         Ok(token)
     }
 
-    /// Ends one hold of a lease, if it still exists. Returns false if another owner has that hold, and has not lost it.
+    /// Ends one hold of a lease, if it still exists. Returns false only if another owner holds the lock with `token`.
     pub async fn unlock(&self, id: LeaseId, resource: Resource, token: FencingToken) -> Result<bool, ClientError> {
         let unlock = |partition| Command::Unlock {
             owner: self.lock_owner(id, partition),
