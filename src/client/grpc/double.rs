@@ -115,8 +115,16 @@ struct Statuses;
 
 #[tonic::async_trait]
 impl ClusterService for Statuses {
-    async fn backup(&self, _: tonic::Request<pb::BackupRequest>) -> Result<Response<pb::BackupPart>, Status> {
-        Err(Status::unimplemented(""))
+    /// Replies with a part that no node would send.
+    async fn backup(&self, _: Call<pb::BackupRequest>) -> Result<Response<pb::BackupPart>, Status> {
+        let row = pb::backup_part::Row {
+            value: vec![0; limits::FRAME_BYTES_MAX].into(),
+            ..Default::default()
+        };
+        Ok(Response::new(pb::BackupPart {
+            rows: vec![row],
+            ..Default::default()
+        }))
     }
 
     async fn status(&self, _: Call<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {

@@ -12,11 +12,12 @@ use tonic::Status;
 
 use super::double::Double;
 use super::*;
+use crate::admin::BackupStep;
 use crate::clock::SystemClock;
 use crate::env::TokioSpawn;
 use crate::error::RequestError;
 use crate::lock::Query;
-use crate::types::{NodeId, Resource};
+use crate::types::{NodeId, PartitionId, Resource};
 use crate::wire::pb;
 use pb::pipeline_reply::Result as PbResult;
 
@@ -299,6 +300,16 @@ async fn a_node_returns_its_status() {
     let status = caller.status(&double.address.to_string(), LONG).await.unwrap();
     assert_eq!(status.node_id, NodeId(7));
     assert_eq!(status.partitions[0].term.0, 3);
+}
+
+/// Symptom: a reply of 62 MiB with empty rows took 2 GiB of memory.
+#[tokio::test]
+async fn a_part_of_a_backup_that_is_larger_than_a_frame_is_not_decoded() {
+    let (double, caller) = (Double::start().await, caller());
+    let request = AdminRequest::Backup(BackupStep::Open(PartitionId(0)));
+    let reply = caller.administer(&double.address.to_string(), ClusterId(0), request, LONG);
+    let error = reply.await.map(drop).unwrap_err().to_string();
+    assert!(error.contains("too large"), "{error}");
 }
 
 #[tokio::test]
