@@ -146,8 +146,10 @@ pub fn low_tokens(view: &ClusterView) -> Option<String> {
     };
     (!leaders.is_empty()).then(|| {
         format!(
-            "node {} grants fencing tokens below {first}, the --first-token of node {node}. A storage that has seen higher \
-             tokens refuses the low ones. The value cannot be lowered, so restart node {} with --first-token {first}{second_flag}",
+            "the partitions that are led by node {} grant fencing tokens below {first}, the --first-token of node {node}. \
+             If that value is right, restart node {} with --first-token {first}{second_flag}, one node at a time; this check \
+             may fail until the last one has it. If it is too high, stop and replace node {node}: each partition that it \
+             leads keeps the high tokens",
             list_nodes(&leaders),
             list_nodes(&lacking)
         )

@@ -77,8 +77,8 @@ pub struct Settings {
     #[arg(long, env = "KAPU_REPLACE_AFTER", value_name = "TIME", value_parser = duration::parse, allow_hyphen_values = true)]
     #[serde(deserialize_with = "duration::deserialize_option")]
     pub replace_after: Option<Duration>,
-    /// The first fencing token, for a new cluster that replaces another one, or if all nodes were restored from a
-    /// backup: greater than all tokens that were granted before. It is stored, and cannot be lowered [default: 1]
+    /// The lowest fencing token to grant, after a move from another cluster or a start on old copies of the data. Give
+    /// it to every node. It also works on existing data, is stored, and cannot be lowered [default: 1]
     #[arg(long, env = "KAPU_FIRST_TOKEN", value_name = "N")]
     pub first_token: Option<u64>,
     /// Allow a --first-token above 2^52, although JavaScript rounds numbers above 2^53

@@ -60,7 +60,7 @@ fn only_a_leader_with_low_tokens_and_without_the_first_token_is_reported() {
     assert!(
         low_tokens_of(999, 998, 1000)
             .unwrap()
-            .ends_with("restart node 1 with --first-token 1000")
+            .contains("restart node 1 with --first-token 1000,")
     );
     assert_eq!(low_tokens_of(1, 999, 1000), None, "its next token is high enough");
     assert_eq!(low_tokens_of(1000, 0, 1000), None, "it raises the tokens itself");
@@ -70,7 +70,7 @@ fn only_a_leader_with_low_tokens_and_without_the_first_token_is_reported() {
 #[test]
 fn the_advice_for_a_large_first_token_has_both_flags() {
     let advice = low_tokens_of(1, 0, FIRST_TOKEN_USUAL_MAX + 1).unwrap();
-    assert!(advice.ends_with(" --allow-large-tokens"), "{advice}");
+    assert!(advice.contains(" --allow-large-tokens,"), "{advice}");
 }
 
 /// Symptom: the first node of a new cluster was started, and `kapu status` pointed to `kapu recover`.
