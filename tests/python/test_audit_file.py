@@ -32,6 +32,14 @@ def test_the_audit_log_may_be_in_or_beside_a_new_data_directory(tmp_path, path):
         poll(lambda: '"granted"' in log.read_text())
 
 
+def test_an_audit_log_does_not_take_the_name_of_a_new_data_directory(tmp_path):
+    """Symptom: the node created a file with that name, and all later starts failed."""
+    for name in "new", "new/data":
+        output = kapu("serve", "--data-dir", tmp_path / "new/data", "--audit-log", tmp_path / name, code=2)
+        assert "is the data directory" in output
+    assert not (tmp_path / "new").exists()
+
+
 def test_an_audit_log_is_never_a_data_file(tmp_path):
     """Symptom: the node appended lines to its database, and did not start again."""
     moved = tmp_path / "moved"

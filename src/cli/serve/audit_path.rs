@@ -1,6 +1,6 @@
 //! Keeps the audit log out of the data files.
 
-use std::path::{Path, PathBuf};
+use std::path::{Path, PathBuf, absolute};
 
 use super::data_dir::file_id;
 use crate::cli::exit::{Exit, Failure};
@@ -25,10 +25,22 @@ pub fn prepare(path: &Path, data_dir: &Path) -> Result<(), Failure> {
         );
         return Err(Failure::new(Exit::Usage, message));
     }
+    if is_same_or_parent(path, data_dir) {
+        let message = format!(
+            "--audit-log {} is the data directory, or one of its parents; give a file, such as audit.log",
+            path.display()
+        );
+        return Err(Failure::new(Exit::Usage, message));
+    }
     if !path.with_file_name(".").exists() {
         std::fs::create_dir_all(data_dir).map_err(|error| Failure::cannot_write(data_dir, &error))?;
     }
     Ok(())
+}
+
+/// Compares only the texts, because neither may exist yet.
+fn is_same_or_parent(path: &Path, data_dir: &Path) -> bool {
+    matches!((absolute(path), absolute(data_dir)), (Ok(path), Ok(data_dir)) if data_dir.starts_with(&path))
 }
 
 /// The names of all files that a data directory may have.
