@@ -30,6 +30,10 @@ use summary::{NewCluster, Summary};
 
 /// The name of a cluster from `--rehearsal`.
 const REHEARSAL: &str = "rehearsal";
+/// A clock that is further behind the date of the backup gets a warning,
+const CLOCK_BEHIND_USUAL_MAX: Duration = Duration::from_mins(1);
+/// and so does one that is further ahead.
+const BACKUP_AGE_USUAL_MAX: Duration = Duration::from_hours(365 * 24);
 
 /// Arguments of `kapu restore`.
 #[derive(Debug, clap::Args)]
@@ -83,8 +87,10 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
     let given_token = args.first_token.checked()?;
     let (header, restoration) = args.read()?;
     let mut summary = Summary::of(&header, &restoration);
+    let wall_ms = millis(SystemClock.wall());
+    clock_warning(header.created_at_ms, wall_ms).into_iter().for_each(note);
     let first_token = restoration
-        .first_token(millis(SystemClock.wall()))
+        .first_token(wall_ms)
         .ok_or_else(|| args.unusable("its fencing tokens are used up"))?;
     let first_token = given_token.map_or(first_token, |given| given.max(first_token));
     let rows = restoration
@@ -133,6 +139,22 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
         });
     }
     output.print(&summary).and(Ok(Exit::Yes))
+}
+
+/// The number of skipped tokens depends on the wall clock. The date of the backup shows if that clock is far off.
+fn clock_warning(created_at_ms: u64, wall_ms: u64) -> Option<String> {
+    let (difference, side, result) = match Duration::from_millis(wall_ms.abs_diff(created_at_ms)) {
+        behind if wall_ms < created_at_ms && behind > CLOCK_BEHIND_USUAL_MAX => {
+            (behind, "before", "the tokens of an earlier restore may repeat")
+        }
+        age if age > BACKUP_AGE_USUAL_MAX => (age, "after", "the tokens become needlessly large"),
+        _ => return None,
+    };
+    Some(format!(
+        "WARNING: the clock of this machine is {} {side} the date of the backup. If this clock is wrong, {result}. \
+         Then do not start the node: correct the clock, and restore into an empty directory again",
+        humantime::format_duration(Duration::from_secs(difference.as_secs()))
+    ))
 }
 
 fn failed_write(why: impl Display) -> Failure {
@@ -226,5 +248,26 @@ mod tests {
         old_cluster(&old, directory.path()).remember().unwrap();
         let addresses = std::fs::read_to_string(directory.path().join("old-nodes")).unwrap();
         assert_eq!(Vec::from_iter(addresses.lines()), ["127.0.0.1:1", "127.0.0.1:3"]);
+    }
+
+    /// Symptom: two restores on a machine whose clock was in 1970 granted the same token, without a warning.
+    #[test]
+    fn a_clock_that_is_far_from_the_date_of_the_backup_gets_a_warning() {
+        let created = 1_800_000_000_000;
+        let (earliest, latest) = (
+            created - millis(CLOCK_BEHIND_USUAL_MAX),
+            created + millis(BACKUP_AGE_USUAL_MAX),
+        );
+        assert_eq!(
+            [earliest, latest].map(|wall| clock_warning(created, wall)),
+            [None, None]
+        );
+        for (wall, result) in [
+            (0, "may repeat"),
+            (earliest - 1, "may repeat"),
+            (latest + 1, "needlessly large"),
+        ] {
+            assert!(clock_warning(created, wall).unwrap().contains(result), "{wall}");
+        }
     }
 }
