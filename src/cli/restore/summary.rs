@@ -74,7 +74,7 @@ impl Report for Summary {
              It grants no locks in the first {} after its start, and then tokens from {} on.\n\
              If clients have seen a greater token, because the old cluster was recovered or restored after this backup, start it with --first-token.\n\
              1. Start it without --peers and --node-id: kapu serve --cluster {0} --data-dir DIR --listen CLIENT_ADDR --peer-listen PEER_ADDR\n\
-             2. Add the other nodes, each with an empty data directory: kapu serve --cluster {0} --join CLIENT_ADDR ...\n",
+             2. Add the other nodes, each with an empty data directory: kapu serve --cluster {0} --join CLIENT_ADDR --peer-listen ...\n",
             new.cluster,
             new.cluster_id,
             new.partitions,
