@@ -221,6 +221,7 @@ def test_a_follower_warns_if_its_leader_lacks_the_first_token(tmp_path, leader_h
         assert (token("a") >= 1000) == leader_has_it
         check = kapu("status", "--check", "--endpoints", leader.address, code=None)
         assert ("restart node 1 with --first-token 1000" in check) != leader_has_it, check
+        assert ("check failed: the partitions that are led by node 1" in check) != leader_has_it, check
         # Before it leads, the follower applies all earlier entries.
         transfer = ["partition", "transfer", 0, "--to", 2, "--endpoints", leader.address]
         poll(lambda: kapu(*transfer, code=None), lambda _: follower.status()["leaders"] == [2])
