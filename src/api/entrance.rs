@@ -252,6 +252,11 @@ impl Entrance {
         self.port.backend.check_joined()
     }
 
+    /// Records a request that a protocol refuses by itself.
+    pub fn record_refusal(&self, request: &Request, error: RequestError) {
+        Telemetry::begin(&self.port, request).end(&Err(error));
+    }
+
     /// As [`super::Backend::submit_locally`], if the sender has the permission.
     pub fn submit_locally(
         &self,

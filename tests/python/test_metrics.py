@@ -9,6 +9,7 @@ import grpc
 import pytest
 import requests
 from grpc_health.v1 import health_pb2, health_pb2_grpc
+from kapu.v1 import lock_pb2, lock_pb2_grpc
 
 from nodes import LONG_MS, TIMEOUT, Cluster, free_address, kapu, poll
 from secure import SecureCluster
@@ -147,3 +148,16 @@ def test_prometheus_answers_all_queries_and_raises_alerts(own, tmp_path, request
     for node, expected in zip(own.nodes, [one_down, one_down | {"NoLeader"}, {"ClusterDown"}]):
         node.kill()
         poll(alerts, lambda found: found == expected)
+
+
+def test_a_waiter_that_a_full_pipeline_refuses_is_counted(tmp_path):
+    limit = 16 * 1024
+    with Cluster(tmp_path, []) as cluster, cluster.nodes[0].channel() as channel:
+        cluster.nodes[0].post("/v1/lock", resource="a", owner="x", ttl_ms=LONG_MS)
+        waits = (
+            lock_pb2.PipelineRequest(id=number, lock={"resource": "a", "owner": b"%d" % number, "ttl_ms": LONG_MS})
+            for number in range(limit + 1)
+        )
+        replies = lock_pb2_grpc.LockServiceStub(channel).Pipeline(waits, timeout=TIMEOUT)
+        assert next(replies).id == limit
+        assert total(cluster, 'kapu_requests_total{kind="lock",outcome="overloaded"}') == 1

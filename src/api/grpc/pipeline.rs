@@ -217,6 +217,9 @@ impl Pipeline {
             unread: Some(self.entrance.connection.new_reply_counter()),
             queue: self.reply_queue.clone(),
         };
+        if let (Ok(()), Err(error), Ok(request)) = (&accepted, &counted, &checked) {
+            self.entrance.record_refusal(request, error.clone());
+        }
         let checked = accepted
             .and(counted)
             .and_then(|()| Ok(check_owner(&self.entrance, checked?)?));
