@@ -32,8 +32,8 @@ pub trait Clock: Send + Sync {
     /// Time since an arbitrary start, including suspended time, for leases. After a suspension, a client must detect
     /// that its lease has ended, and a leader must not report that more of it is left than the next leader would grant.
     fn now_with_suspend(&self) -> Duration;
-    /// The time of day according to this machine, since the Unix epoch. It is for [`crate::hlc`], and so for display.
-    /// No decision may depend on it: no lease, no timeout, no order.
+    /// The time of day according to this machine, since the Unix epoch. It is for [`crate::hlc`], and for the tokens
+    /// that a recovery skips. No lease, timeout or order may depend on it.
     fn wall(&self) -> Duration;
     /// Completes after `duration` of [`Clock::now`].
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;

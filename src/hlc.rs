@@ -5,8 +5,8 @@
 //! Physical Clocks", 2014). So timestamps are near the time of day, and an event has a later timestamp than the events
 //! that caused it.
 //!
-//! No decision depends on hybrid time. Leases are measured in log time, and the log determines the order. If a wall
-//! clock is wrong by an hour, only these timestamps are wrong.
+//! No decision of a running node depends on hybrid time. Leases are measured in log time, and the log determines the
+//! order. If a wall clock is wrong by an hour, only these timestamps are wrong.
 
 mod shared;
 #[cfg(test)]

@@ -8,17 +8,18 @@ use humantime::format_duration;
 
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::first_token::FirstTokenArgs;
+use crate::cli::first_token::{FirstTokenArgs, clock_is_behind};
 use crate::cli::output::{note, print};
 use crate::cli::restore::refuse_unfinished_restore;
 use crate::cli::rivals::OldCluster;
 use crate::cli::seams;
 use crate::cli::settings::DATA_DIR_DEFAULT;
+use crate::clock::millis;
 use crate::env::Env;
 use crate::network::GrpcNetwork;
 use crate::node::{
-    RecoverError, check_member, check_recovery, last_entries, longest_grant, lost_commits, recover, stored_cluster,
-    stored_home,
+    RecoverError, check_member, check_recovery, last_entries, longest_grant, lost_commits, recover, saved_at,
+    stored_cluster, stored_home,
 };
 use crate::raft::Position;
 use crate::security::Credentials;
@@ -83,6 +84,9 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     let first_token = choose_first_token(&env, given_token, &last).map_err(refuse)?;
     let machines = service::machines(first_token.unwrap_or(FencingToken(1)));
     check_recovery(&env, &machines).await.map_err(refuse)?;
+    if given_token.is_none() {
+        check_clock(&env, &home).await?;
+    }
     if was_removed {
         warn_of_removal(&home);
     }
@@ -121,6 +125,11 @@ fn check_directory(data_dir: &Path) -> Result<(), Failure> {
         ));
     }
     refuse_unfinished_restore(data_dir)
+}
+
+async fn check_clock(env: &Env, home: &Home) -> Result<(), Failure> {
+    let saved_at = saved_at(env, home).await.map_err(refuse)?;
+    clock_is_behind(millis(env.clock.wall()), saved_at.millis()).map_or(Ok(()), |why| Err(Failure::new(Exit::No, why)))
 }
 
 /// The higher of the `given` first token and the stored one. The stored one alone is not enough if this node lacks

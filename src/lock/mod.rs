@@ -66,5 +66,5 @@ pub use event::{Event, EventKind, ForcedRelease};
 pub use holds::Change;
 pub use outcome::{Holder, Listed, Outcome, WatchedEvent};
 pub use restoration::Restoration;
-pub use succession::Succession;
+pub use succession::{SKIP_GROWS_FROM_MS, Succession};
 pub use table::{Repetition, Table};

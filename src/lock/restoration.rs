@@ -18,7 +18,8 @@ use crate::types::{FencingToken, LogTime};
 pub struct Restoration {
     partitions: u32,
     rows: Vec<Vec<Row>>,
-    pause_left_ms: u64,
+    /// What was left of the pause of the old cluster. The new one pauses at least as long.
+    pub pause_left_ms: u64,
     /// The highest token that the old cluster had granted.
     pub last_token: FencingToken,
     /// The number of holds.
@@ -116,7 +117,7 @@ impl Restoration {
 mod tests {
     use super::*;
     use crate::limits;
-    use crate::lock::succession::EPOCH_MS;
+    use crate::lock::SKIP_GROWS_FROM_MS;
     use crate::lock::{Acquire, Command, HoldId, Outcome, Query};
     use crate::machine::Ticket;
     use crate::types::{AcquisitionId, Identity, Info, Owner, Resource};
@@ -213,7 +214,8 @@ mod tests {
             .first_token(wall_ms)
         };
         for (earlier, later) in [(5, 1_000_000), (1_000_000, 5), (5, 5)] {
-            assert!(first(later, EPOCH_MS + 60_000).unwrap().0 > first(earlier, EPOCH_MS).unwrap().0 + 60 * 500_000);
+            let wall_ms = SKIP_GROWS_FROM_MS;
+            assert!(first(later, wall_ms + 60_000).unwrap().0 > first(earlier, wall_ms).unwrap().0 + 60 * 500_000);
         }
         assert_eq!(first(5, 0), Some(FencingToken(6 + limits::TOKENS_SKIPPED)));
         assert_eq!(first(u64::MAX / 2, 0), None);

@@ -8,8 +8,8 @@
 use crate::limits;
 use crate::types::FencingToken;
 
-/// 1 January 2026, in milliseconds since the Unix epoch.
-pub(super) const EPOCH_MS: u64 = 1_767_225_600_000;
+/// From this time on, the number of skipped tokens grows: 1 January 2026, in milliseconds since the Unix epoch.
+pub const SKIP_GROWS_FROM_MS: u64 = 1_767_225_600_000;
 
 /// How many tokens a successor skips.
 ///
@@ -18,7 +18,7 @@ pub(super) const EPOCH_MS: u64 = 1_767_225_600_000;
 #[must_use]
 pub fn tokens_skipped(wall_ms: u64) -> u64 {
     // A clock that is wrong by centuries must not use the tokens up.
-    let passed_ms = wall_ms.saturating_sub(EPOCH_MS).min(1 << 42);
+    let passed_ms = wall_ms.saturating_sub(SKIP_GROWS_FROM_MS).min(1 << 42);
     passed_ms * limits::GRANTS_PER_MS_MAX + limits::TOKENS_SKIPPED
 }
 

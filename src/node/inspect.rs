@@ -7,15 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::env::Env;
+use crate::hlc::Hlc;
 use crate::limits;
 use crate::machine::{NewMachine, Outbox, StateMachine, Ticket};
 use crate::map::ClusterMap;
 use crate::node::partitions::first_members;
 use crate::raft::{Entry, HardState, Membership, Position, is_membership};
 use crate::storage::{self, FailureHandler, Home, LogStore, Opened, Purpose, StateMark, StorageError};
-use crate::types::{ClusterId, LogTime, NodeId, PartitionId};
+use crate::types::{ClusterId, Index, LogTime, NodeId, PartitionId};
 use crate::wire::placement::decode_row;
-use crate::wire::{decode_batch, decode_map_command};
+use crate::wire::{Batch, decode_batch, decode_map_command};
 
 /// Where to look for a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,6 +111,30 @@ pub async fn last_entries(env: &Env, home: &Home) -> Result<Vec<(PartitionId, Op
     entries
 }
 
+/// The latest hybrid time in the rows and logs of a stopped node; zero if there is none.
+///
+/// # Errors
+/// As [`storage::open()`].
+pub async fn saved_at(env: &Env, home: &Home) -> Result<Hlc, StorageError> {
+    let opened = open_for_inspection(env, home)?;
+    let latest = PartitionId::all(home.partitions).try_fold(None, |latest, partition| {
+        let mark = opened.state.load(partition, &mut |_, _| Ok(()))?.mark;
+        let (log, mut latest) = (opened.log.recover(partition)?.log, latest.max(mark.hlc));
+        each_batch(
+            &*opened.log,
+            partition,
+            log.base.max(mark.applied),
+            log.last,
+            |_, batch| {
+                latest = latest.max(batch.hlc);
+            },
+        )?;
+        Ok(latest)
+    });
+    opened.close().await;
+    latest.map(Option::unwrap_or_default)
+}
+
 /// Why the data directory of `env` may lack its last commits; `None` if it has all. A recovery accepts such a loss.
 ///
 /// # Errors
@@ -153,25 +178,19 @@ pub(super) fn newest_state(
         })?
         .mark;
     let (log, mut now, mut out) = (opened.log.recover(partition)?.log, mark.log_time, Outbox::discarding());
-    each_entry(&*opened.log, partition, log.base.max(mark.applied), log.last, |entry| {
-        if !is_membership(&entry.payload)
-            && let Ok(batch) = decode_batch(&entry.payload)
-        {
+    each_batch(
+        &*opened.log,
+        partition,
+        log.base.max(mark.applied),
+        log.last,
+        |index, batch| {
             now = now.max(batch.log_time);
             machine.advance(now, &mut out);
             for (number, command) in batch.commands.into_iter().enumerate() {
-                machine.apply(
-                    now,
-                    Ticket {
-                        index: entry.index,
-                        number,
-                    },
-                    command,
-                    &mut out,
-                );
+                machine.apply(now, Ticket { index, number }, command, &mut out);
             }
-        }
-    })?;
+        },
+    )?;
     Ok((machine, now))
 }
 
@@ -205,10 +224,8 @@ pub(super) fn newest_map(opened: &Opened, system: PartitionId) -> Result<Cluster
     let mut restore = |key: &[u8], row: &[u8]| decode_row(&mut map, key, row).map_err(|error| error.to_string());
     let applied = opened.state.load(system, &mut restore)?.mark.applied;
     let log = opened.log.recover(system)?.log;
-    each_entry(&*opened.log, system, log.base.max(applied), log.last, |entry| {
-        let batch = Some(&entry.payload).filter(|payload| !is_membership(payload));
-        let batch = batch.and_then(|payload| decode_batch(payload).ok());
-        for command in batch.into_iter().flat_map(|batch| batch.commands) {
+    each_batch(&*opened.log, system, log.base.max(applied), log.last, |_, batch| {
+        for command in batch.commands {
             if let Ok(command) = decode_map_command(command) {
                 map.apply(&command);
             }
@@ -280,6 +297,23 @@ fn newest_membership(
         }
     })?;
     Ok(newest)
+}
+
+/// As [`each_entry`], for the entries with commands.
+fn each_batch(
+    log: &dyn LogStore,
+    partition: PartitionId,
+    after: Position,
+    last: Position,
+    mut visit: impl FnMut(Index, Batch<'_>),
+) -> Result<(), StorageError> {
+    each_entry(log, partition, after, last, |entry| {
+        if !is_membership(&entry.payload)
+            && let Ok(batch) = decode_batch(&entry.payload)
+        {
+            visit(entry.index, batch);
+        }
+    })
 }
 
 /// Calls `visit` for each entry after `after`, up to `last`.

@@ -139,7 +139,7 @@ pub use crate::storage;
 pub use crate::types::{LogTime, NodeId, PartitionId, Revision};
 pub use builder::{NodeBuilder, OpenStorage};
 pub use handle::NodeHandle;
-pub use inspect::{KnownAddresses, StoredCluster, last_entries, longest_grant, lost_commits, stored_cluster};
+pub use inspect::{KnownAddresses, StoredCluster, last_entries, longest_grant, lost_commits, saved_at, stored_cluster};
 pub use join::{JoinError, OnProgress};
 use mailboxes::Mailboxes;
 pub use recovery::{RecoverError, check_member, check_recovery, recover, stored_home};

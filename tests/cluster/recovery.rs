@@ -2,9 +2,14 @@
 
 use std::path::Path;
 use std::process::Output;
+use std::sync::Arc;
+use std::time::Duration;
 
 use kapu::client::Client;
-use kapu::types::{FeatureLevel, NodeId};
+use kapu::clock::{BoxFuture, Clock, SystemClock};
+use kapu::config::NodeConfig;
+use kapu::env::Env;
+use kapu::types::{FeatureLevel, FencingToken, NodeId};
 use rustix::process::Signal;
 
 use crate::harness::{CHANGE, Cluster};
@@ -241,6 +246,48 @@ async fn a_recovery_ends_the_leases_of_etcd() {
     client.lease_revoke(lease).await.unwrap_err();
     let with_id = etcd_client::LeaseGrantOptions::new().with_id(lease);
     client.lease_grant(600, Some(with_id)).await.unwrap_err();
+}
+
+struct HourAhead;
+
+impl Clock for HourAhead {
+    fn now(&self) -> Duration {
+        SystemClock.now()
+    }
+
+    fn now_with_suspend(&self) -> Duration {
+        SystemClock.now_with_suspend()
+    }
+
+    fn wall(&self) -> Duration {
+        SystemClock.wall() + Duration::from_hours(1)
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+        SystemClock.sleep(duration)
+    }
+}
+
+/// A test cannot set the clock of the command back. So the node that writes the data has a clock that is ahead.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_needs_a_first_token_if_the_clock_is_behind_the_data() {
+    let (cluster, id) = (Cluster::planned(1, 1), NodeId(1));
+    let env = Env {
+        clock: Arc::new(HourAhead),
+        ..Env::system(&cluster.data_dir(id)).unwrap()
+    };
+    let config = NodeConfig::voter(id, &[(id, cluster.peer_endpoint(id).to_owned())].into());
+    let node = kapu::service::start(env, config, FencingToken(1)).await.unwrap();
+    until("the cluster is founded", async || {
+        (node.handle().status().map_revision > 0).then_some(())
+    })
+    .await;
+    node.stop().await;
+    let output = recover(&cluster, id, &["--yes"]).await;
+    let (code, words) = (output.status.code(), stderr(&output));
+    assert!(code == Some(1) && words.contains("but the data is from"), "{words}");
+    let output = recover(&cluster, id, &["--yes", "--first-token=7000"]).await;
+    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
 }
 
 /// Symptom: two clusters granted the same locks. Cause: the other nodes hung during `kapu recover`, and returned.
