@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::admin::{BackupHeader, BackupPart};
 use crate::cli::advice;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::output::{Output, Report, note};
+use crate::cli::output::{Output, Report, counted, note};
 use crate::cli::restore::read_file;
 use crate::cli::signals::Signals;
 use crate::cli::view::look;
@@ -57,7 +57,8 @@ impl Report for Written {
             partitions,
             bytes,
         } = self;
-        format!("the backup of cluster {cluster} ({cluster_id}) is complete: {partitions} partitions, {bytes} bytes\n")
+        let partitions = counted((*partitions).into(), "partition");
+        format!("the backup of cluster {cluster} ({cluster_id}) is complete: {partitions}, {bytes} bytes\n")
     }
 }
 

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use crate::admin::BackupHeader;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::first_token::FirstTokenArgs;
-use crate::cli::output::{Output, note};
+use crate::cli::first_token::{FirstTokenArgs, clock_is_behind};
+use crate::cli::output::{Output, counted, date, note};
 use crate::cli::rivals::OldCluster;
 use crate::cli::{duration, seams};
 use crate::clock::{Clock as _, SystemClock, millis};
@@ -23,6 +23,8 @@ use crate::network::GrpcNetwork;
 use crate::node::{InitialState, KnownAddresses, restore};
 use crate::security::Credentials;
 use crate::status::{NodeInfo, NodeStatus};
+use crate::storage;
+use crate::types::ClusterId;
 use crate::wire::backup::{BackupDecoder, MAGIC};
 use marker::{DO_NOT_START, START_OVER};
 pub(super) use marker::{UNFINISHED_RESTORE, refuse_unfinished_restore};
@@ -30,10 +32,11 @@ use summary::{NewCluster, Summary};
 
 /// The name of a cluster from `--rehearsal`.
 const REHEARSAL: &str = "rehearsal";
-/// A clock that is further behind the date of the backup gets a warning,
-const CLOCK_BEHIND_USUAL_MAX: Duration = Duration::from_mins(1);
-/// and so does one that is further ahead.
+/// An older backup gets a warning, because the clock may be ahead.
 const BACKUP_AGE_USUAL_MAX: Duration = Duration::from_hours(365 * 24);
+const SHORT_PAUSE: &str = "WARNING: --pause is shorter than the longest lease in the backup, so a lock that was granted or \
+    extended after the backup may get a second holder. Restore into an empty directory with a longer --pause, or start \
+    the node only when such leases have ended";
 
 /// Arguments of `kapu restore`.
 #[derive(Debug, clap::Args)]
@@ -78,83 +81,94 @@ pub struct RestoreArgs {
 /// # Errors
 /// [`Failure`] if the file is damaged, if the directory is not empty, or if the old cluster runs.
 pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) -> Result<Exit, Failure> {
-    let (data_dir, pause) = (
-        args.data_dir.as_deref().filter(|_| !args.check),
-        args.pause.unwrap_or_default(),
-    );
+    let data_dir = args.data_dir.as_deref().filter(|_| !args.check);
     data_dir.map(check_empty).transpose()?;
     let log_engine = args.log_engine.unwrap_or_default().checked()?;
     let given_token = args.first_token.checked()?;
     let (header, restoration) = args.read()?;
     let mut summary = Summary::of(&header, &restoration);
     let wall_ms = millis(SystemClock.wall());
-    clock_warning(header.created_at_ms, wall_ms).into_iter().for_each(note);
+    match clock_is_behind(wall_ms, header.created_at_ms).filter(|_| given_token.is_none()) {
+        Some(why) if args.check || args.rehearsal => note(format_args!("WARNING: {why}")),
+        Some(why) => return Err(args.unusable(why)),
+        None => age_warning(header.created_at_ms, wall_ms).into_iter().for_each(note),
+    }
     let first_token = restoration
         .first_token(wall_ms)
         .ok_or_else(|| args.unusable("its fencing tokens are used up"))?;
     let first_token = given_token.map_or(first_token, |given| given.max(first_token));
+    let pause_ms = args.pause.map_or(0, millis).max(restoration.pause_left_ms);
+    let is_pause_short = args.pause.is_some() && pause_ms < restoration.lease_ms_max;
     let rows = restoration
-        .finish(first_token, millis(pause))
+        .finish(first_token, pause_ms)
         .map_err(|error| args.unusable(error))?;
     if let Some(data_dir) = data_dir {
-        let (mut old, partitions, is_successor) = (header.status, rows.len(), !args.rehearsal);
-        let old_cluster = old_cluster(&old, data_dir);
-        if is_successor {
-            old_cluster.check_stopped(credentials).await?;
-        }
-        // A node may have started there during the checks.
-        check_empty(data_dir)?;
-        let cannot_write = |error| Failure::cannot_write(data_dir, &error);
-        marker::create(data_dir).map_err(cannot_write)?;
-        if is_successor {
-            old_cluster
-                .remember()
-                .map_err(|failure| failed_write(failure.message))?;
-        } else {
-            // Nodes and clients that search for the old cluster by its name must not find this one.
-            REHEARSAL.clone_into(&mut old.cluster);
-        }
-        note(format_args!(
-            "writing {partitions} partitions to {}",
-            data_dir.display()
-        ));
-        let name = old.cluster.clone();
+        let partitions = rows.len() as u64;
         let state = InitialState {
-            old,
-            is_successor,
+            old: header.status,
+            is_successor: !args.rehearsal,
             log_engine,
             log_time: Restoration::START,
             rows,
         };
-        let cluster = restore(&seams::node_env(GrpcNetwork::default(), data_dir)?, state).await;
-        let cluster = cluster.map_err(failed_write)?;
-        marker::remove(data_dir).map_err(|error| failed_write(cannot_write(error).message))?;
+        let (cluster, cluster_id) = create(data_dir, state, credentials).await?;
         summary.restored = Some(NewCluster {
-            cluster: name,
-            cluster_id: cluster.to_string(),
+            cluster,
+            cluster_id: cluster_id.to_string(),
             partitions,
             first_token: first_token.0,
-            pause_ms: millis(pause),
+            pause_ms,
             is_rehearsal: args.rehearsal,
         });
     }
-    output.print(&summary).and(Ok(Exit::Yes))
+    output.print(&summary)?;
+    if is_pause_short {
+        note(SHORT_PAUSE);
+    }
+    Ok(Exit::Yes)
 }
 
-/// The number of skipped tokens depends on the wall clock. The date of the backup shows if that clock is far off.
-fn clock_warning(created_at_ms: u64, wall_ms: u64) -> Option<String> {
-    let (difference, side, result) = match Duration::from_millis(wall_ms.abs_diff(created_at_ms)) {
-        behind if wall_ms < created_at_ms && behind > CLOCK_BEHIND_USUAL_MAX => {
-            (behind, "before", "the tokens of an earlier restore may repeat")
-        }
-        age if age > BACKUP_AGE_USUAL_MAX => (age, "after", "the tokens become needlessly large"),
-        _ => return None,
-    };
-    Some(format!(
-        "WARNING: the clock of this machine is {} {side} the date of the backup. If this clock is wrong, {result}. \
-         Then do not start the node: correct the clock, and restore into an empty directory again",
-        humantime::format_duration(Duration::from_secs(difference.as_secs()))
-    ))
+/// Writes the data directory, unless the old cluster runs. Returns the name and the id of the new cluster.
+async fn create(
+    data_dir: &Path,
+    mut state: InitialState,
+    credentials: Credentials,
+) -> Result<(String, ClusterId), Failure> {
+    let old_cluster = old_cluster(&state.old, data_dir);
+    if state.is_successor {
+        old_cluster.check_stopped(credentials).await?;
+    }
+    // A node may have started there during the checks.
+    check_empty(data_dir)?;
+    let cannot_write = |error| Failure::cannot_write(data_dir, &error);
+    marker::create(data_dir).map_err(cannot_write)?;
+    if state.is_successor {
+        old_cluster
+            .remember()
+            .map_err(|failure| failed_write(failure.message))?;
+    } else {
+        // Nodes and clients that search for the old cluster by its name must not find this one.
+        REHEARSAL.clone_into(&mut state.old.cluster);
+    }
+    let partitions = counted(state.rows.len() as u64, "partition");
+    note(format_args!("writing {partitions} to {}", data_dir.display()));
+    let name = state.old.cluster.clone();
+    let id = restore(&seams::node_env(GrpcNetwork::default(), data_dir)?, state).await;
+    let id = id.map_err(failed_write)?;
+    marker::remove(data_dir).map_err(|error| failed_write(cannot_write(error).message))?;
+    Ok((name, id))
+}
+
+/// The number of skipped tokens grows with the wall clock.
+fn age_warning(created_at_ms: u64, wall_ms: u64) -> Option<String> {
+    (wall_ms.saturating_sub(created_at_ms) > millis(BACKUP_AGE_USUAL_MAX)).then(|| {
+        format!(
+            "WARNING: the clock of this machine shows {}, more than a year after the backup. If this clock is wrong, the \
+             tokens become needlessly large. Then do not start the node: correct the clock, and restore into an empty \
+             directory again",
+            date(wall_ms)
+        )
+    })
 }
 
 fn failed_write(why: impl Display) -> Failure {
@@ -218,12 +232,23 @@ pub(super) fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 
 fn check_empty(data_dir: &Path) -> Result<(), Failure> {
     refuse_unfinished_restore(data_dir)?;
-    let mut entries = data_dir.read_dir().into_iter().flatten().flatten();
-    entries.find(|entry| entry.file_name() != "lost+found").map_or(Ok(()), |entry| {
-        let advice = "Data of an old node is newer than a backup: see `kapu recover --help`. But if the files are from a restore \
-                      that was never used, or from a node that was started by mistake, move them away while no node runs";
-        Err(Failure::new(Exit::Usage, format_args!("the data directory is not empty: {} exists. {advice}", entry.path().display())))
-    })
+    let entries = data_dir.read_dir().into_iter().flatten().flatten();
+    let is_data = |path: &Path| storage::file_names().any(|name| path.ends_with(name));
+    let paths = entries
+        .map(|entry| entry.path())
+        .filter(|path| !path.ends_with("lost+found"));
+    let Some(path) = paths.max_by_key(|path| is_data(path)) else {
+        return Ok(());
+    };
+    let advice = match is_data(&path) {
+        true => {
+            "Data of an old node is newer than a backup: see `kapu recover --help`. But if the files are from a restore \
+             that was never used, or from a node that was started by mistake, move them away while no node runs"
+        }
+        false => "Move all its files away, or choose another directory",
+    };
+    let message = format!("the data directory is not empty: {} exists. {advice}", path.display());
+    Err(Failure::new(Exit::Usage, message))
 }
 
 #[cfg(test)]
@@ -250,24 +275,11 @@ mod tests {
         assert_eq!(Vec::from_iter(addresses.lines()), ["127.0.0.1:1", "127.0.0.1:3"]);
     }
 
-    /// Symptom: two restores on a machine whose clock was in 1970 granted the same token, without a warning.
     #[test]
-    fn a_clock_that_is_far_from_the_date_of_the_backup_gets_a_warning() {
+    fn a_clock_that_is_more_than_a_year_after_the_backup_gets_a_warning() {
         let created = 1_800_000_000_000;
-        let (earliest, latest) = (
-            created - millis(CLOCK_BEHIND_USUAL_MAX),
-            created + millis(BACKUP_AGE_USUAL_MAX),
-        );
-        assert_eq!(
-            [earliest, latest].map(|wall| clock_warning(created, wall)),
-            [None, None]
-        );
-        for (wall, result) in [
-            (0, "may repeat"),
-            (earliest - 1, "may repeat"),
-            (latest + 1, "needlessly large"),
-        ] {
-            assert!(clock_warning(created, wall).unwrap().contains(result), "{wall}");
-        }
+        let latest = created + millis(BACKUP_AGE_USUAL_MAX);
+        assert_eq!([0, latest].map(|wall| age_warning(created, wall)), [None, None]);
+        assert!(age_warning(created, latest + 1).unwrap().contains("needlessly large"));
     }
 }

@@ -4,9 +4,12 @@ import json
 import os
 import re
 import shutil
+import struct
 import subprocess
 
+import xxhash
 from etcd import lease_pb2, lease_pb2_grpc, lock_pb2, lock_pb2_grpc
+from kapu.v1 import cluster_pb2
 
 from nodes import LONG_MS, TIMEOUT, Cluster, Node, environment, free_address, kapu, poll
 
@@ -18,7 +21,7 @@ def back_up_and_lose_the_disk(cluster):
     for _ in range(2):
         kapu("backup", file, "--overwrite", "--endpoints", node.address)
     node.kill()
-    assert "is not empty" in kapu("restore", file, "--pause=1h", "--data-dir", cluster.folder / "1", code=2)
+    assert "see `kapu recover --help`" in kapu("restore", file, "--pause=1h", "--data-dir", cluster.folder / "1", code=2)
     shutil.rmtree(cluster.folder / "1")
     return node, file
 
@@ -31,7 +34,46 @@ def test_an_empty_cluster_neither_replaces_the_backup_nor_runs_beside_the_restor
         assert "so it stays" in kapu("backup", file, "--overwrite", "--endpoints", node.address, code=1)
         assert json.loads(kapu("restore", file, "--check", "--output=json"))["holds"] == 1
         assert "with the same name" in kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "new", code=1)
-        assert "WARNING" in kapu("restore", file, "--pause=1s", "--data-dir", tmp_path / "new", "--rehearsal")
+
+
+def postpone(file, ms):
+    """Changes the date of a backup, as if the clock of this machine were behind."""
+    magic, rest = file.read_bytes().split(b"\n", 1)
+    changed, checksum = b"", 0
+    while rest:
+        end = 12 + struct.unpack_from("<I", rest)[0]
+        record, rest = rest[12:end], rest[end:]
+        if not changed:
+            header = cluster_pb2.BackupHeader.FromString(record)
+            header.created_at_ms += ms
+            record = header.SerializeToString()
+        checksum = xxhash.xxh3_64_intdigest(record, checksum)
+        changed += struct.pack("<IQ", len(record), checksum) + record
+    file.write_bytes(magic + b"\n" + changed)
+
+
+def test_a_restore_notices_a_short_pause_another_file_and_a_clock_that_is_behind(tmp_path):
+    with Cluster(tmp_path, []) as cluster:
+        _, file = back_up_and_lose_the_disk(cluster)
+    new, short = tmp_path / "new", "--pause is shorter"
+    assert short not in kapu("restore", file, "--check")
+    assert short in kapu("restore", file, "--check", "--pause=1s")
+    # Symptom: JSON had no warning.
+    assert short in kapu("restore", file, "--pause=1s", "--data-dir", tmp_path / "short", "--output=json")
+
+    # Symptom: the audit log of a failed start was called the data of an old node.
+    restore = ["restore", file, "--pause=1h", "--data-dir", new]
+    new.mkdir()
+    (new / "audit.log").touch()
+    assert "audit.log exists. Move all its files away" in kapu(*restore, code=2)
+    shutil.rmtree(new)
+
+    # Symptom: a repeated restore only warned, and then granted the same token.
+    postpone(file, 3_600_000)
+    assert "Correct the clock, or give `--first-token" in kapu(*restore, code=1)
+    assert not new.exists()
+    assert "WARNING: the clock" in kapu("restore", file, "--check")
+    assert "WARNING" not in kapu(*restore, "--first-token", 10**12)
 
 
 def test_a_client_of_etcd_frees_its_locks_after_a_restore_with_other_partitions(tmp_path):
