@@ -466,6 +466,27 @@ async fn the_status_shows_the_log_engine_of_the_first_start() {
     assert!(status.contains(" with redb "), "{status}");
 }
 
+/// Symptom: SQLite read the path as a URI, and wrote the log to the directory `data`.
+#[tokio::test]
+async fn sqlite_stays_in_a_data_directory_whose_name_looks_like_a_uri() {
+    let single = Single::new();
+    let mut command = kapu();
+    command.args([
+        "serve",
+        "--log-engine=sqlite",
+        "--data-dir=file:data",
+        "--listen",
+        &single.listen,
+    ]);
+    let mut node = Process::start(command.current_dir(&single.directory));
+    let file = single.directory.path().join("file:data/blobs.sqlite");
+    until("the database exists", async || {
+        assert!(node.is_running(), "the node ended by itself");
+        file.exists().then_some(())
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn a_missing_file_of_sqlite_is_called_missing_and_can_be_put_back() {
     let single = Single::new();

@@ -202,7 +202,8 @@ impl Blobs for SqliteBlobs {
 }
 
 fn connect(path: &Path) -> rusqlite::Result<Connection> {
-    let connection = Connection::open(path)?;
+    // `SQLite` would read a relative path that begins with `file:` as a URI.
+    let connection = Connection::open(Path::new(".").join(path))?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     // A failed write or sync is reported after the row of this statement. `pragma_update` would not read that far.
     connection.query_one("PRAGMA journal_mode = WAL", (), |_| Ok(()))?;
