@@ -38,9 +38,15 @@ pub fn prepare(path: &Path, data_dir: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Compares only the texts, because neither may exist yet.
 fn is_same_or_parent(path: &Path, data_dir: &Path) -> bool {
-    matches!((absolute(path), absolute(data_dir)), (Ok(path), Ok(data_dir)) if data_dir.starts_with(&path))
+    matches!((resolved(path), resolved(data_dir)), (Some(path), Some(data_dir)) if data_dir.starts_with(&path))
+}
+
+/// Resolves the links and `..` in the part of `path` that exists.
+fn resolved(path: &Path) -> Option<PathBuf> {
+    let path = absolute(path).ok()?;
+    let resolve = |parent: &Path| Some(parent.canonicalize().ok()?.join(path.strip_prefix(parent).ok()?));
+    path.ancestors().find_map(resolve)
 }
 
 /// The names of all files that a data directory may have.
