@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 
+use crate::cli::output::counted;
 use crate::cli::view::ClusterView;
 use crate::limits::{FIRST_TOKEN_USUAL_MAX, PARTITION_TIME_AHEAD_MS_MAX, TOLERANT_VOTERS_MIN};
 use crate::raft::FollowerStatus;
@@ -148,8 +149,8 @@ pub fn low_tokens(view: &ClusterView) -> Option<String> {
         format!(
             "the partitions that are led by node {} grant fencing tokens below {first}, the --first-token of node {node}. \
              If that value is right, restart node {} with --first-token {first}{second_flag}, one node at a time; this check \
-             may fail until the last one has it. If it is too high, stop and replace node {node}: each partition that it \
-             leads keeps the high tokens",
+             may fail until all nodes have the flag. If {first} is too high, run `kapu node remove {node}` soon, while that node \
+             runs. A partition that it has led keeps the high tokens",
             list_nodes(&leaders),
             list_nodes(&lacking)
         )
@@ -250,8 +251,7 @@ fn name_partitions(view: &ClusterView, matches: impl Fn(&PartitionStatus) -> boo
     let (system, of_locks): (Vec<_>, Vec<_>) = found.partition(|(_, replica)| Some(replica.partition) == view.system());
     match of_locks.len() {
         0 => (!system.is_empty()).then(|| "the system partition".to_owned()),
-        1 => Some("1 partition".to_owned()),
-        count => Some(format!("{count} partitions")),
+        count => Some(counted(count as u64, "partition")),
     }
 }
 
