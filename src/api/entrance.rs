@@ -252,7 +252,7 @@ impl Entrance {
         self.port.backend.check_joined()
     }
 
-    /// Records a request that a protocol refuses by itself.
+    /// Records the metrics and the span of a request that is refused before it is submitted.
     pub fn record_refusal(&self, request: &Request, error: RequestError) {
         Telemetry::begin(&self.port, request).end(&Err(error));
     }

@@ -217,6 +217,7 @@ impl Pipeline {
             unread: Some(self.entrance.connection.new_reply_counter()),
             queue: self.reply_queue.clone(),
         };
+        // Of the refusals here, only a full pipeline is an overload, which operators must see.
         if let (Ok(()), Err(error), Ok(request)) = (&accepted, &counted, &checked) {
             self.entrance.record_refusal(request, error.clone());
         }
