@@ -1,7 +1,7 @@
 //! The interface for time, and the system clock.
 //!
-//! Outside of this module, time is read only through `env::Env`. The wall clock is only for display; no
-//! decision may depend on it.
+//! Outside of this module, time is read only through `env::Env`. No lease, timeout or order may depend on the
+//! wall clock. A recovery and a restore use it to skip tokens.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -291,7 +291,7 @@ pub trait StateMachine: Send {
     fn pause_ms(&self) -> u64 {
         0
     }
-    /// The highest fencing token that it has granted or skipped, for the status.
+    /// The highest fencing token that it has granted or skipped, for the status and the checks of a recovery.
     fn last_token(&self) -> u64 {
         0
     }

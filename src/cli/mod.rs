@@ -9,6 +9,7 @@ pub mod backup;
 pub mod bench;
 pub mod certs;
 pub mod child;
+mod clock_check;
 pub mod dev;
 pub mod duration;
 pub mod elect;

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use humantime::format_duration;
 
+use crate::cli::clock_check::ClockCheck;
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::first_token::{FirstTokenArgs, clock_is_behind};
+use crate::cli::first_token::FirstTokenArgs;
 use crate::cli::output::{note, print};
 use crate::cli::restore::refuse_unfinished_restore;
 use crate::cli::rivals::OldCluster;
@@ -16,10 +17,11 @@ use crate::cli::seams;
 use crate::cli::settings::DATA_DIR_DEFAULT;
 use crate::clock::millis;
 use crate::env::Env;
+use crate::hlc::Hlc;
 use crate::network::GrpcNetwork;
 use crate::node::{
-    RecoverError, check_member, check_recovery, last_entries, longest_grant, lost_commits, recover, saved_at,
-    stored_cluster, stored_home,
+    RecoverError, StoredState, check_member, check_recovery, last_entries, lost_commits, recover, stored_cluster,
+    stored_home, stored_state,
 };
 use crate::raft::Position;
 use crate::security::Credentials;
@@ -53,7 +55,7 @@ pub struct RecoverArgs {
 /// Recovers a data directory.
 ///
 /// # Errors
-/// [`Failure`] if the directory contains no node or is in use, or if the user does not confirm.
+/// [`Failure`] if the directory contains no node or is in use, if the clock is behind, or if the user does not confirm.
 pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Failure> {
     let given_token = args.first_token.checked()?;
     check_directory(&args.data_dir)?;
@@ -80,13 +82,14 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
         print(&table(&home, &last))?;
     }
     warn_if_damaged_or_outdated(&env, &home).await.map_err(refuse)?;
-    note_pause(&env, &home, args.pause).await.map_err(refuse)?;
+    let state = stored_state(&env, &home, &service::machines(FencingToken(1)))
+        .await
+        .map_err(refuse)?;
+    note_pause(state.longest_grant, args.pause);
     let first_token = choose_first_token(&env, given_token, &last).map_err(refuse)?;
     let machines = service::machines(first_token.unwrap_or(FencingToken(1)));
     check_recovery(&env, &machines).await.map_err(refuse)?;
-    if given_token.is_none() {
-        check_clock(&env, &home).await?;
-    }
+    check_clock(millis(env.clock.wall()), state, given_token)?;
     if was_removed {
         warn_of_removal(&home);
     }
@@ -108,7 +111,7 @@ pub async fn run(args: RecoverArgs, credentials: Credentials) -> Result<Exit, Fa
     }
     old.remember()?;
     if let Some(token) = first_token {
-        // An interrupted recovery may be repeated without the flag.
+        // An interrupted recovery may be repeated without the flag, unless the clock is behind.
         storage::remember_first_token(&env, token).map_err(refuse)?;
     }
     let cluster = recover(&env, &machines, pause, args.end_pause).await.map_err(refuse)?;
@@ -127,9 +130,15 @@ fn check_directory(data_dir: &Path) -> Result<(), Failure> {
     refuse_unfinished_restore(data_dir)
 }
 
-async fn check_clock(env: &Env, home: &Home) -> Result<(), Failure> {
-    let saved_at = saved_at(env, home).await.map_err(refuse)?;
-    clock_is_behind(millis(env.clock.wall()), saved_at.millis()).map_or(Ok(()), |why| Err(Failure::new(Exit::No, why)))
+/// A stored first token does not count here: an earlier attempt with a copy of this data had the same one.
+fn check_clock(wall_ms: u64, state: StoredState, given: Option<FencingToken>) -> Result<(), Failure> {
+    let check = ClockCheck {
+        wall_ms,
+        saved_at_ms: state.hlc.map_or(wall_ms, Hlc::millis),
+        last_token: FencingToken(state.last_token),
+    };
+    check.warning_if_ahead().into_iter().for_each(note);
+    check.refuse_behind(given).map_err(|why| Failure::new(Exit::No, why))
 }
 
 /// The higher of the `given` first token and the stored one. The stored one alone is not enough if this node lacks
@@ -195,8 +204,7 @@ async fn warn_if_damaged_or_outdated(env: &Env, home: &Home) -> Result<(), Stora
     Ok(())
 }
 
-async fn note_pause(env: &Env, home: &Home, pause: Option<Duration>) -> Result<(), StorageError> {
-    let longest = longest_grant(env, home, &service::machines(FencingToken(1))).await?;
+fn note_pause(longest: Duration, pause: Option<Duration>) {
     note(format_args!(
         "the new cluster grants no locks during --pause. That must cover your longest lease plus lock delay, or a lock can have two \
          holders. The longest lease on this disk has {} left, with its lock delay. Your clients may use longer ones",
@@ -207,7 +215,6 @@ async fn note_pause(env: &Env, home: &Home, pause: Option<Duration>) -> Result<(
             "WARNING: --pause is shorter than that lease, so a lock that only the lost nodes had stored may get a second holder",
         );
     }
-    Ok(())
 }
 
 /// The last entry of each partition that the node has.

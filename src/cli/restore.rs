@@ -10,9 +10,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::admin::BackupHeader;
+use crate::cli::clock_check::ClockCheck;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::first_token::{FirstTokenArgs, clock_is_behind};
-use crate::cli::output::{Output, counted, date, note};
+use crate::cli::first_token::FirstTokenArgs;
+use crate::cli::output::{Output, counted, note};
 use crate::cli::rivals::OldCluster;
 use crate::cli::{duration, seams};
 use crate::clock::{Clock as _, SystemClock, millis};
@@ -24,7 +25,7 @@ use crate::node::{InitialState, KnownAddresses, restore};
 use crate::security::Credentials;
 use crate::status::{NodeInfo, NodeStatus};
 use crate::storage;
-use crate::types::ClusterId;
+use crate::types::{ClusterId, FencingToken};
 use crate::wire::backup::{BackupDecoder, MAGIC};
 use marker::{DO_NOT_START, START_OVER};
 pub(super) use marker::{UNFINISHED_RESTORE, refuse_unfinished_restore};
@@ -32,8 +33,6 @@ use summary::{NewCluster, Summary};
 
 /// The name of a cluster from `--rehearsal`.
 const REHEARSAL: &str = "rehearsal";
-/// An older backup gets a warning, because the clock may be ahead.
-const BACKUP_AGE_USUAL_MAX: Duration = Duration::from_hours(365 * 24);
 const SHORT_PAUSE: &str = "WARNING: --pause is shorter than the longest lease in the backup, so a lock that was granted or \
     extended after the backup may get a second holder. Restore into an empty directory with a longer --pause, or start \
     the node only when such leases have ended";
@@ -79,7 +78,8 @@ pub struct RestoreArgs {
 /// Checks a backup, and restores it.
 ///
 /// # Errors
-/// [`Failure`] if the file is damaged, if the directory is not empty, or if the old cluster runs.
+/// [`Failure`] if the file is damaged, if the directory is not empty, if the clock is behind, or if the old cluster
+/// runs.
 pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) -> Result<Exit, Failure> {
     let data_dir = args.data_dir.as_deref().filter(|_| !args.check);
     data_dir.map(check_empty).transpose()?;
@@ -88,16 +88,17 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
     let (header, restoration) = args.read()?;
     let mut summary = Summary::of(&header, &restoration);
     let wall_ms = millis(SystemClock.wall());
-    match clock_is_behind(wall_ms, header.created_at_ms).filter(|_| given_token.is_none()) {
-        Some(why) if args.check || args.rehearsal => note(format_args!("WARNING: {why}")),
-        Some(why) => return Err(args.unusable(why)),
-        None => age_warning(header.created_at_ms, wall_ms).into_iter().for_each(note),
-    }
+    let clock = ClockCheck {
+        wall_ms,
+        saved_at_ms: header.created_at_ms,
+        last_token: restoration.last_token,
+    };
+    args.check_clock(clock, given_token)?;
     let first_token = restoration
         .first_token(wall_ms)
         .ok_or_else(|| args.unusable("its fencing tokens are used up"))?;
     let first_token = given_token.map_or(first_token, |given| given.max(first_token));
-    let pause_ms = args.pause.map_or(0, millis).max(restoration.pause_left_ms);
+    let pause_ms = restoration.pause_ms(args.pause.map_or(0, millis));
     let is_pause_short = args.pause.is_some() && pause_ms < restoration.lease_ms_max;
     let rows = restoration
         .finish(first_token, pause_ms)
@@ -159,18 +160,6 @@ async fn create(
     Ok((name, id))
 }
 
-/// The number of skipped tokens grows with the wall clock.
-fn age_warning(created_at_ms: u64, wall_ms: u64) -> Option<String> {
-    (wall_ms.saturating_sub(created_at_ms) > millis(BACKUP_AGE_USUAL_MAX)).then(|| {
-        format!(
-            "WARNING: the clock of this machine shows {}, more than a year after the backup. If this clock is wrong, the \
-             tokens become needlessly large. Then do not start the node: correct the clock, and restore into an empty \
-             directory again",
-            date(wall_ms)
-        )
-    })
-}
-
 fn failed_write(why: impl Display) -> Failure {
     Failure::new(Exit::No, format_args!("{why}. {START_OVER}. {DO_NOT_START}"))
 }
@@ -204,6 +193,19 @@ impl RestoreArgs {
             }
         }
         Ok((header, restoration))
+    }
+
+    fn check_clock(&self, clock: ClockCheck, given_token: Option<FencingToken>) -> Result<(), Failure> {
+        if let Some(warning) = clock.warning_if_ahead() {
+            note(format_args!(
+                "{warning}. In that case, correct the clock and restore again before you start the node"
+            ));
+        }
+        match clock.refuse_behind(given_token) {
+            Err(why) if self.check || self.rehearsal => note(format_args!("WARNING: {why}")),
+            result => result.map_err(|why| self.unusable(why))?,
+        }
+        Ok(())
     }
 
     fn unusable(&self, why: impl Display) -> Failure {
@@ -273,13 +275,5 @@ mod tests {
         old_cluster(&old, directory.path()).remember().unwrap();
         let addresses = std::fs::read_to_string(directory.path().join("old-nodes")).unwrap();
         assert_eq!(Vec::from_iter(addresses.lines()), ["127.0.0.1:1", "127.0.0.1:3"]);
-    }
-
-    #[test]
-    fn a_clock_that_is_more_than_a_year_after_the_backup_gets_a_warning() {
-        let created = 1_800_000_000_000;
-        let latest = created + millis(BACKUP_AGE_USUAL_MAX);
-        assert_eq!([0, latest].map(|wall| age_warning(created, wall)), [None, None]);
-        assert!(age_warning(created, latest + 1).unwrap().contains("needlessly large"));
     }
 }

@@ -18,8 +18,7 @@ use crate::types::{FencingToken, LogTime};
 pub struct Restoration {
     partitions: u32,
     rows: Vec<Vec<Row>>,
-    /// What was left of the pause of the old cluster. The new one pauses at least as long.
-    pub pause_left_ms: u64,
+    pause_left_ms: u64,
     /// The highest token that the old cluster had granted.
     pub last_token: FencingToken,
     /// The number of holds.
@@ -82,6 +81,12 @@ impl Restoration {
         i64::try_from(first).is_ok().then_some(FencingToken(first))
     }
 
+    /// The pause of the new cluster: the given one, or the rest of the old cluster's pause if that is longer.
+    #[must_use]
+    pub fn pause_ms(&self, given_ms: u64) -> u64 {
+        given_ms.max(self.pause_left_ms)
+    }
+
     /// The keys and values of each new partition, in order. They grant from `first_token` on, after `pause_ms`.
     ///
     /// # Errors
@@ -89,7 +94,7 @@ impl Restoration {
     pub fn finish(self, first_token: FencingToken, pause_ms: u64) -> Result<Vec<Vec<(Bytes, Bytes)>>, RestoreError> {
         assert!(first_token > self.last_token, "a fencing token is never given twice");
         let mut empty = Table::default();
-        let pause_ms = pause_ms.max(self.pause_left_ms);
+        let pause_ms = self.pause_ms(pause_ms);
         empty.succeed(
             Self::START,
             &Succession {

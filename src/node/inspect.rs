@@ -111,30 +111,6 @@ pub async fn last_entries(env: &Env, home: &Home) -> Result<Vec<(PartitionId, Op
     entries
 }
 
-/// The latest hybrid time in the rows and logs of a stopped node; zero if there is none.
-///
-/// # Errors
-/// As [`storage::open()`].
-pub async fn saved_at(env: &Env, home: &Home) -> Result<Hlc, StorageError> {
-    let opened = open_for_inspection(env, home)?;
-    let latest = PartitionId::all(home.partitions).try_fold(None, |latest, partition| {
-        let mark = opened.state.load(partition, &mut |_, _| Ok(()))?.mark;
-        let (log, mut latest) = (opened.log.recover(partition)?.log, latest.max(mark.hlc));
-        each_batch(
-            &*opened.log,
-            partition,
-            log.base.max(mark.applied),
-            log.last,
-            |_, batch| {
-                latest = latest.max(batch.hlc);
-            },
-        )?;
-        Ok(latest)
-    });
-    opened.close().await;
-    latest.map(Option::unwrap_or_default)
-}
-
 /// Why the data directory of `env` may lack its last commits; `None` if it has all. A recovery accepts such a loss.
 ///
 /// # Errors
@@ -150,26 +126,48 @@ pub async fn lost_commits(env: &Env, home: &Home) -> Result<Option<String>, Stor
     }
 }
 
-/// The greatest [`StateMachine::longest_grant_ms`] of all partitions on a stopped node.
+/// The greatest values in the states of all partitions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StoredState {
+    /// See [`StateMachine::longest_grant_ms`].
+    pub longest_grant: Duration,
+    /// See [`StateMachine::last_token`].
+    pub last_token: u64,
+    /// The hybrid time of the latest entry that has one.
+    pub hlc: Option<Hlc>,
+}
+
+/// Reads the state of a stopped node.
 ///
 /// # Errors
 /// As [`storage::open()`].
-pub async fn longest_grant(env: &Env, home: &Home, machines: &NewMachine) -> Result<Duration, StorageError> {
+pub async fn stored_state(env: &Env, home: &Home, machines: &NewMachine) -> Result<StoredState, StorageError> {
     let opened = open_for_inspection(env, home)?;
-    let longest = (0..home.partitions).try_fold(Duration::ZERO, |longest, partition| {
-        let (machine, now) = newest_state(&opened, PartitionId(partition), machines)?;
-        Ok(longest.max(Duration::from_millis(machine.longest_grant_ms(now))))
+    let state = (0..home.partitions).try_fold(StoredState::default(), |all, partition| {
+        let NewestState { machine, now, hlc } = newest_state(&opened, PartitionId(partition), machines)?;
+        let longest_grant = Duration::from_millis(machine.longest_grant_ms(now));
+        Ok(StoredState {
+            longest_grant: all.longest_grant.max(longest_grant),
+            last_token: all.last_token.max(machine.last_token()),
+            hlc: all.hlc.max(hlc),
+        })
     });
     opened.close().await;
-    longest
+    state
 }
 
-/// The state of a partition after all entries of the log, committed or not, and its log time.
+/// A partition after all entries of its log, committed or not.
+pub(super) struct NewestState {
+    pub machine: Box<dyn StateMachine>,
+    now: LogTime,
+    hlc: Option<Hlc>,
+}
+
 pub(super) fn newest_state(
     opened: &Opened,
     partition: PartitionId,
     machines: &NewMachine,
-) -> Result<(Box<dyn StateMachine>, LogTime), StorageError> {
+) -> Result<NewestState, StorageError> {
     let mut machine = machines(partition);
     let mark = opened
         .state
@@ -177,21 +175,15 @@ pub(super) fn newest_state(
             machine.restore(key, row).map_err(|error| error.to_string())
         })?
         .mark;
-    let (log, mut now, mut out) = (opened.log.recover(partition)?.log, mark.log_time, Outbox::discarding());
-    each_batch(
-        &*opened.log,
-        partition,
-        log.base.max(mark.applied),
-        log.last,
-        |index, batch| {
-            now = now.max(batch.log_time);
-            machine.advance(now, &mut out);
-            for (number, command) in batch.commands.into_iter().enumerate() {
-                machine.apply(now, Ticket { index, number }, command, &mut out);
-            }
-        },
-    )?;
-    Ok((machine, now))
+    let (mut now, mut hlc, mut out) = (mark.log_time, mark.hlc, Outbox::discarding());
+    each_batch_after(&*opened.log, partition, mark.applied, |index, batch| {
+        (now, hlc) = (now.max(batch.log_time), hlc.max(batch.hlc));
+        machine.advance(now, &mut out);
+        for (number, command) in batch.commands.into_iter().enumerate() {
+            machine.apply(now, Ticket { index, number }, command, &mut out);
+        }
+    })?;
+    Ok(NewestState { machine, now, hlc })
 }
 
 pub(super) fn open_for_inspection(env: &Env, home: &Home) -> Result<Opened, StorageError> {
@@ -223,8 +215,7 @@ pub(super) fn newest_map(opened: &Opened, system: PartitionId) -> Result<Cluster
     let mut map = ClusterMap::default();
     let mut restore = |key: &[u8], row: &[u8]| decode_row(&mut map, key, row).map_err(|error| error.to_string());
     let applied = opened.state.load(system, &mut restore)?.mark.applied;
-    let log = opened.log.recover(system)?.log;
-    each_batch(&*opened.log, system, log.base.max(applied), log.last, |_, batch| {
+    each_batch_after(&*opened.log, system, applied, |_, batch| {
         for command in batch.commands {
             if let Ok(command) = decode_map_command(command) {
                 map.apply(&command);
@@ -299,15 +290,15 @@ fn newest_membership(
     Ok(newest)
 }
 
-/// As [`each_entry`], for the entries with commands.
-fn each_batch(
+/// Calls `visit` for each entry with commands after `applied`.
+fn each_batch_after(
     log: &dyn LogStore,
     partition: PartitionId,
-    after: Position,
-    last: Position,
+    applied: Position,
     mut visit: impl FnMut(Index, Batch<'_>),
 ) -> Result<(), StorageError> {
-    each_entry(log, partition, after, last, |entry| {
+    let stored = log.recover(partition)?.log;
+    each_entry(log, partition, stored.base.max(applied), stored.last, |entry| {
         if !is_membership(&entry.payload)
             && let Ok(batch) = decode_batch(&entry.payload)
         {

@@ -139,7 +139,9 @@ pub use crate::storage;
 pub use crate::types::{LogTime, NodeId, PartitionId, Revision};
 pub use builder::{NodeBuilder, OpenStorage};
 pub use handle::NodeHandle;
-pub use inspect::{KnownAddresses, StoredCluster, last_entries, longest_grant, lost_commits, saved_at, stored_cluster};
+pub use inspect::{
+    KnownAddresses, StoredCluster, StoredState, last_entries, lost_commits, stored_cluster, stored_state,
+};
 pub use join::{JoinError, OnProgress};
 use mailboxes::Mailboxes;
 pub use recovery::{RecoverError, check_member, check_recovery, recover, stored_home};

@@ -156,7 +156,7 @@ fn check_partitions(opened: &Opened, home: &Home, machines: &NewMachine) -> Resu
         }
     }
     for partition in (0..home.partitions).map(PartitionId).filter(|_| lacks_some) {
-        if newest_state(opened, partition, machines)?.0.opening().is_none() {
+        if newest_state(opened, partition, machines)?.machine.opening().is_none() {
             return Err(RecoverError::StartTooLow(partition));
         }
     }

@@ -9,13 +9,14 @@ use kapu::client::Client;
 use kapu::clock::{BoxFuture, Clock, SystemClock};
 use kapu::config::NodeConfig;
 use kapu::env::Env;
+use kapu::service::LockHandle;
 use kapu::types::{FeatureLevel, FencingToken, NodeId};
 use rustix::process::Signal;
 
 use crate::harness::{CHANGE, Cluster};
 use crate::ledger::HELD;
 use crate::process::{Terminal, run, stderr, until};
-use crate::requests::{holder, must_lock, name, owner};
+use crate::requests::{holder, must_lock, name, owner, try_lock};
 
 /// The minimum number of tokens that `kapu recover` skips.
 const SKIPPED: u64 = 1 << 40;
@@ -277,15 +278,15 @@ async fn a_recovery_needs_a_first_token_if_the_clock_is_behind_the_data() {
         ..Env::system(&cluster.data_dir(id)).unwrap()
     };
     let config = NodeConfig::voter(id, &[(id, cluster.peer_endpoint(id).to_owned())].into());
-    let node = kapu::service::start(env, config, FencingToken(1)).await.unwrap();
-    until("the cluster is founded", async || {
-        (node.handle().status().map_revision > 0).then_some(())
-    })
-    .await;
+    let node = kapu::service::start(env, config, FencingToken(5000)).await.unwrap();
+    let (locks, request) = (LockHandle::new(node.handle()), try_lock(&name("a"), &owner("x"), HELD));
+    until("a lock is granted", async || locks.request(request.clone()).await.ok()).await;
     node.stop().await;
-    let output = recover(&cluster, id, &["--yes"]).await;
-    let (code, words) = (output.status.code(), stderr(&output));
-    assert!(code == Some(1) && words.contains("but the data is from"), "{words}");
+    for flags in [&["--yes"][..], &["--yes", "--first-token=4000"]] {
+        let output = recover(&cluster, id, flags).await;
+        let (code, words) = (output.status.code(), stderr(&output));
+        assert!(code == Some(1) && words.contains("but the data is from"), "{words}");
+    }
     let output = recover(&cluster, id, &["--yes", "--first-token=7000"]).await;
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
 }

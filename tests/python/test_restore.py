@@ -7,6 +7,7 @@ import shutil
 import struct
 import subprocess
 
+import pytest
 import xxhash
 from etcd import lease_pb2, lease_pb2_grpc, lock_pb2, lock_pb2_grpc
 from kapu.v1 import cluster_pb2
@@ -52,23 +53,32 @@ def postpone(file, ms):
     file.write_bytes(magic + b"\n" + changed)
 
 
-def test_a_restore_notices_a_short_pause_another_file_and_a_clock_that_is_behind(tmp_path):
+@pytest.fixture
+def file(tmp_path):
+    """The backup of a cluster that has ended."""
     with Cluster(tmp_path, []) as cluster:
-        _, file = back_up_and_lose_the_disk(cluster)
-    new, short = tmp_path / "new", "--pause is shorter"
+        return back_up_and_lose_the_disk(cluster)[1]
+
+
+def test_a_short_pause_gets_a_warning(tmp_path, file):
+    short = "--pause is shorter"
     assert short not in kapu("restore", file, "--check")
     assert short in kapu("restore", file, "--check", "--pause=1s")
     # Symptom: JSON had no warning.
     assert short in kapu("restore", file, "--pause=1s", "--data-dir", tmp_path / "short", "--output=json")
 
-    # Symptom: the audit log of a failed start was called the data of an old node.
-    restore = ["restore", file, "--pause=1h", "--data-dir", new]
-    new.mkdir()
-    (new / "audit.log").touch()
-    assert "audit.log exists. Move all its files away" in kapu(*restore, code=2)
-    shutil.rmtree(new)
 
-    # Symptom: a repeated restore only warned, and then granted the same token.
+def test_only_data_files_are_called_the_data_of_an_old_node(tmp_path, file):
+    """Symptom: the audit log of a failed start led to `kapu recover`."""
+    (tmp_path / "new").mkdir()
+    (tmp_path / "new/audit.log").touch()
+    assert "audit.log exists. Move all" in kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "new", code=2)
+
+
+def test_a_restore_needs_a_first_token_if_the_clock_is_behind_the_backup(tmp_path, file):
+    """Symptom: a repeated restore only warned, and then granted the same token."""
+    new = tmp_path / "new"
+    restore = ["restore", file, "--pause=1h", "--data-dir", new]
     postpone(file, 3_600_000)
     assert "Correct the clock, or give `--first-token" in kapu(*restore, code=1)
     assert not new.exists()
