@@ -59,7 +59,7 @@ pub struct Administrator {
     /// At least one `host:port`.
     endpoints: Arc<[String]>,
     cluster: ClusterId,
-    timeout: Duration,
+    pub(super) timeout: Duration,
 }
 
 impl fmt::Debug for Administrator {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::administrator::wrong_reply;
+use super::administrator::{ADMIN_TIMEOUT_MAX, wrong_reply};
 use super::{AdminReply, AdminRequest, Administrator};
 use crate::error::AdminError;
 use crate::limits;
@@ -68,9 +68,11 @@ impl Administrator {
                 .next
                 .ok_or_else(wrong_reply)
         };
+        // After this time, the node has closed the copy, so further attempts are useless.
+        let reader = self.with_timeout(self.timeout.min(limits::BACKUP_IDLE_MAX + ADMIN_TIMEOUT_MAX));
         let mut next = Some(open().await?);
         while let Some(cursor) = next {
-            match self.step(BackupStep::Read(cursor)).await {
+            match reader.step(BackupStep::Read(cursor)).await {
                 Ok(part) => {
                     on_part(&part);
                     next = part.next.clone();

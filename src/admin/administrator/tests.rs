@@ -5,7 +5,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
+use crate::admin::{BackupCursor, BackupPart, BackupStep};
 use crate::clock::paused;
+use crate::limits::BACKUP_IDLE_MAX;
 
 /// The name of an endpoint says how it answers the request for the status of another node.
 #[derive(Default)]
@@ -155,4 +157,57 @@ async fn a_change_with_a_lost_reply_stays_unknown() {
         let error = error_of(RemovalStep::Watch, &lost, later).await;
         assert!(matches!(error, AdminError::Unreachable(_)), "{error}");
     }
+}
+
+/// The node with the first copy of a backup dies before that is read.
+#[derive(Default)]
+struct FirstCopyIsLost {
+    copies: AtomicUsize,
+}
+
+impl AdminCaller for FirstCopyIsLost {
+    fn administer(
+        &self,
+        _: &str,
+        _: ClusterId,
+        request: AdminRequest,
+        _: Duration,
+    ) -> BoxFuture<'static, Result<AdminReply, AdminError>> {
+        let next = match request {
+            AdminRequest::Backup(BackupStep::Read(BackupCursor { copy: 0, .. })) => {
+                Err(AdminError::Unreachable("the node is dead".to_owned()))
+            }
+            AdminRequest::Backup(BackupStep::Read(_)) => Ok(None),
+            _ => Ok(Some(BackupCursor {
+                node: NodeId(1),
+                copy: self.copies.fetch_add(1, Ordering::Relaxed) as u64,
+                after: "".into(),
+            })),
+        };
+        let reply = |next| {
+            AdminReply::Backup(BackupPart {
+                next,
+                ..BackupPart::default()
+            })
+        };
+        Box::pin(ready(next.map(reply)))
+    }
+
+    fn status(&self, _: &str, _: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
+        Box::pin(pending())
+    }
+}
+
+/// Symptom: after the death of a leader, a backup stood still for its whole `--timeout`.
+#[tokio::test(start_paused = true)]
+async fn a_backup_begins_a_partition_again_when_its_copy_must_be_closed() {
+    let clock = paused::clock();
+    let administrator = Administrator::new(
+        Arc::new(FirstCopyIsLost::default()),
+        Arc::clone(&clock),
+        vec!["a".into()],
+    );
+    let (patient, started) = (administrator.with_timeout(Duration::from_hours(1)), clock.now());
+    patient.back_up_partition(PartitionId(0), |_| ()).await.unwrap();
+    assert!((BACKUP_IDLE_MAX..=BACKUP_IDLE_MAX + ADMIN_TIMEOUT_MAX).contains(&(clock.now() - started)));
 }
