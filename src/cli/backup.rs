@@ -16,6 +16,7 @@ use crate::cli::signals::Signals;
 use crate::cli::view::look;
 use crate::client::{Client, ClientError};
 use crate::clock::{Clock as _, SystemClock, millis};
+use crate::limits;
 use crate::status::NodeStatus;
 use crate::storage::file::sync_directory;
 use crate::types::{ClusterId, PartitionId};
@@ -24,6 +25,8 @@ use crate::wire::backup::{BackupDecoder, BackupEncoder};
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 /// How long a failed backup waits for the nodes that are not among its endpoints.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
+/// The names of temporary files begin with this.
+const UNFINISHED: &str = ".unfinished-backup-";
 
 /// Arguments of `kapu backup`.
 #[derive(Debug, clap::Args)]
@@ -94,6 +97,21 @@ fn check_stdout() -> Result<(), &'static str> {
     }
 }
 
+/// A backup that was killed leaves its hidden file. It is not deleted here, because its backup may still run.
+fn warn_of_unfinished(folder: &Path) {
+    let entries = folder.read_dir().into_iter().flatten().flatten();
+    let count = entries
+        .filter(|entry| entry.file_name().as_encoded_bytes().starts_with(UNFINISHED.as_bytes()))
+        .count();
+    if count > 0 {
+        note(format_args!(
+            "WARNING: other backups have left {}. Unless they still run, delete {}*",
+            counted(count as u64, "unfinished file"),
+            folder.join(UNFINISHED).display()
+        ));
+    }
+}
+
 impl BackupArgs {
     async fn write_file(&self, client: &Client) -> Result<Written, Failure> {
         if let Ok(old) = self.file.symlink_metadata()
@@ -108,7 +126,8 @@ impl BackupArgs {
         }
         let failed = |error| self.cannot_write(&error);
         let folder = self.file.with_file_name(".");
-        let mut file = tempfile::NamedTempFile::with_prefix_in(".unfinished-backup-", &folder).map_err(failed)?;
+        warn_of_unfinished(&folder);
+        let mut file = tempfile::NamedTempFile::with_prefix_in(UNFINISHED, &folder).map_err(failed)?;
         let written = self.copy_all(client, file.as_file_mut()).await?;
         file.as_file().sync_all().map_err(failed)?;
         let renamed = match self.overwrite {
@@ -166,7 +185,8 @@ impl BackupArgs {
         if !self.overwrite || self.file == Path::new("-") || !self.file.metadata().is_ok_and(|old| old.len() > 0) {
             return Ok(());
         }
-        let old = read_file(&self.file).map_err(|error| self.cannot_write(&error))?;
+        // Only the header is needed. It has no partitions, so it is much smaller than a frame.
+        let old = read_file(&self.file, limits::FRAME_BYTES_MAX as u64).map_err(|error| self.cannot_write(&error))?;
         let old = BackupDecoder::open(&old.into()).ok();
         let (file, cluster) = (self.file.display(), status.cluster_id);
         match old.map(|(header, _)| header.status.cluster_id) {

@@ -27,7 +27,7 @@ use crate::status::{NodeInfo, NodeStatus};
 use crate::storage;
 use crate::types::{ClusterId, FencingToken};
 use crate::wire::backup::{BackupDecoder, MAGIC};
-use marker::{DO_NOT_START, START_OVER};
+use marker::{DO_NOT_START, Marker, START_OVER};
 pub(super) use marker::{UNFINISHED_RESTORE, refuse_unfinished_restore};
 use summary::{NewCluster, Summary};
 
@@ -82,9 +82,11 @@ pub struct RestoreArgs {
 /// runs.
 pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) -> Result<Exit, Failure> {
     let data_dir = args.data_dir.as_deref().filter(|_| !args.check);
+    data_dir.map(refuse_unfinished_restore).transpose()?;
     data_dir.map(check_empty).transpose()?;
     let log_engine = args.log_engine.unwrap_or_default().checked()?;
     let given_token = args.first_token.checked()?;
+    let marker = data_dir.map(Marker::create).transpose()?;
     let (header, restoration) = args.read()?;
     let mut summary = Summary::of(&header, &restoration);
     let wall_ms = millis(SystemClock.wall());
@@ -103,7 +105,7 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
     let rows = restoration
         .finish(first_token, pause_ms)
         .map_err(|error| args.unusable(error))?;
-    if let Some(data_dir) = data_dir {
+    if let Some(marker) = marker {
         let partitions = rows.len() as u64;
         let state = InitialState {
             old: header.status,
@@ -112,7 +114,7 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
             log_time: Restoration::START,
             rows,
         };
-        let (cluster, cluster_id) = create(data_dir, state, credentials).await?;
+        let (cluster, cluster_id) = create(marker, state, credentials).await?;
         summary.restored = Some(NewCluster {
             cluster,
             cluster_id: cluster_id.to_string(),
@@ -131,18 +133,18 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
 
 /// Writes the data directory, unless the old cluster runs. Returns the name and the id of the new cluster.
 async fn create(
-    data_dir: &Path,
+    mut marker: Marker<'_>,
     mut state: InitialState,
     credentials: Credentials,
 ) -> Result<(String, ClusterId), Failure> {
+    let data_dir = marker.data_dir;
     let old_cluster = old_cluster(&state.old, data_dir);
     if state.is_successor {
         old_cluster.check_stopped(credentials).await?;
     }
-    // A node may have started there during the checks.
+    // A node may have begun its start before the marker existed.
     check_empty(data_dir)?;
-    let cannot_write = |error| Failure::cannot_write(data_dir, &error);
-    marker::create(data_dir).map_err(cannot_write)?;
+    marker.begin_writing();
     if state.is_successor {
         old_cluster
             .remember()
@@ -156,7 +158,9 @@ async fn create(
     let name = state.old.cluster.clone();
     let id = restore(&seams::node_env(GrpcNetwork::default(), data_dir)?, state).await;
     let id = id.map_err(failed_write)?;
-    marker::remove(data_dir).map_err(|error| failed_write(cannot_write(error).message))?;
+    marker
+        .remove()
+        .map_err(|error| failed_write(Failure::cannot_write(data_dir, &error).message))?;
     Ok((name, id))
 }
 
@@ -182,7 +186,7 @@ fn old_cluster<'a>(old: &'a NodeStatus, data_dir: &'a Path) -> OldCluster<'a> {
 
 impl RestoreArgs {
     fn read(&self) -> Result<(BackupHeader, Restoration), Failure> {
-        let file = read_file(&self.file).map_err(|error| self.unusable(error))?;
+        let file = read_file(&self.file, u64::MAX).map_err(|error| self.unusable(error))?;
         let (header, mut decoder) = BackupDecoder::open(&file.into()).map_err(|error| self.unusable(error))?;
         let mut restoration = Restoration::new(self.partitions.unwrap_or(header.partitions));
         while let Some(part) = decoder.part().map_err(|error| self.unusable(error))? {
@@ -217,9 +221,9 @@ impl RestoreArgs {
     }
 }
 
-/// Of a file that is no backup, this reads only the beginning.
+/// Reads at most `limit` bytes after the first line. Of a file that is no backup, this reads only the beginning.
 #[expect(clippy::disallowed_methods, reason = "the file is not in a data directory")]
-pub(super) fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+pub(super) fn read_file(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
     let mut file: Box<dyn Read> = match path == Path::new("-") {
         true => Box::new(io::stdin()),
         false => Box::new(File::open(path)?),
@@ -227,18 +231,17 @@ pub(super) fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     file.by_ref().take(MAGIC.len() as u64).read_to_end(&mut bytes)?;
     if bytes == MAGIC {
-        file.read_to_end(&mut bytes)?;
+        file.take(limit).read_to_end(&mut bytes)?;
     }
     Ok(bytes)
 }
 
 fn check_empty(data_dir: &Path) -> Result<(), Failure> {
-    refuse_unfinished_restore(data_dir)?;
     let entries = data_dir.read_dir().into_iter().flatten().flatten();
     let is_data = |path: &Path| storage::file_names().any(|name| path.ends_with(name));
     let paths = entries
         .map(|entry| entry.path())
-        .filter(|path| !path.ends_with("lost+found"));
+        .filter(|path| !path.ends_with("lost+found") && !path.ends_with(UNFINISHED_RESTORE));
     let Some(path) = paths.max_by_key(|path| is_data(path)) else {
         return Ok(());
     };

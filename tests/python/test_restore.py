@@ -68,6 +68,26 @@ def test_a_short_pause_gets_a_warning(tmp_path, file):
     assert short in kapu("restore", file, "--pause=1s", "--data-dir", tmp_path / "short", "--output=json")
 
 
+def test_no_node_starts_after_a_restore_that_died_while_it_read_the_backup(tmp_path, file):
+    """Symptom: the restore ran out of memory, and then the node granted a held lock with token 1."""
+    command = [os.environ["KAPU_BINARY"], "restore", "-", "--pause=1h", "--data-dir", tmp_path / "1"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, env=environment()) as restore:
+        try:
+            poll((tmp_path / "1/unfinished-restore").exists)
+        finally:
+            restore.kill()
+    assert "has not finished" in kapu("serve", "--listen", free_address(), "--data-dir", tmp_path / "1", code=78)
+    assert "has not finished" in kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "1", code=78)
+
+
+def test_a_backup_names_the_files_of_killed_backups(tmp_path):
+    with Cluster(tmp_path, []) as cluster:
+        backup = ["backup", tmp_path / "backup", "--overwrite", "--endpoints", cluster.nodes[0].address]
+        assert "WARNING" not in kapu(*backup)
+        (tmp_path / ".unfinished-backup-abc").touch()
+        assert "have left 1 unfinished file." in kapu(*backup)
+
+
 def test_only_data_files_are_called_the_data_of_an_old_node(tmp_path, file):
     """Symptom: the audit log of a failed start led to `kapu recover`."""
     (tmp_path / "new").mkdir()

@@ -1,7 +1,8 @@
 //! An empty file that marks a data directory until its restore is complete.
 //!
-//! The mark in `log.redb` also blocks a start, but needs many writes. If a restore fails before that, a node would
-//! found a new cluster there, and repeat the tokens. An empty file usually fits even on a full disk.
+//! The mark in `log.redb` also blocks a start, but comes only after the whole backup was read, and needs many writes.
+//! If a restore dies before that, a node would found a new cluster there, and repeat the tokens. An empty file usually
+//! fits even on a full disk.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -19,16 +20,49 @@ pub(super) const START_OVER: &str = "Delete all files in the data directory, and
 pub(super) const DO_NOT_START: &str =
     "Do not start the node before a restore succeeds: it could found an empty cluster";
 
-/// Creates the marker, and the directory if needed. Fails if another restore has created the marker.
-pub(super) fn create(data_dir: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(data_dir)?;
-    File::create_new(data_dir.join(UNFINISHED_RESTORE))?;
-    sync_directory(data_dir)
+/// The marker of this process. If the restore is refused before it writes, the directory is left as it was.
+pub(super) struct Marker<'a> {
+    pub data_dir: &'a Path,
+    is_directory_new: bool,
+    has_begun_writing: bool,
 }
 
-pub(super) fn remove(data_dir: &Path) -> io::Result<()> {
-    fs::remove_file(data_dir.join(UNFINISHED_RESTORE))?;
-    sync_directory(data_dir)
+impl<'a> Marker<'a> {
+    /// Also creates the directory if needed. Fails if another restore has created the marker.
+    pub fn create(data_dir: &'a Path) -> Result<Self, Failure> {
+        let is_directory_new = !data_dir.exists();
+        let created = (DirBuilder::new().recursive(true).mode(0o700).create(data_dir))
+            .and_then(|()| File::create_new(data_dir.join(UNFINISHED_RESTORE)))
+            .and_then(|_| sync_directory(data_dir));
+        created.map_err(|error| Failure::cannot_write(data_dir, &error))?;
+        Ok(Self {
+            data_dir,
+            is_directory_new,
+            has_begun_writing: false,
+        })
+    }
+
+    /// From now on, the marker stays if the restore fails.
+    pub const fn begin_writing(&mut self) {
+        self.has_begun_writing = true;
+    }
+
+    pub fn remove(&self) -> io::Result<()> {
+        fs::remove_file(self.data_dir.join(UNFINISHED_RESTORE))?;
+        sync_directory(self.data_dir)
+    }
+}
+
+impl Drop for Marker<'_> {
+    fn drop(&mut self) {
+        if self.has_begun_writing || std::thread::panicking() {
+            return;
+        }
+        // If the marker stays, the next command says what to do.
+        if self.remove().is_ok() && self.is_directory_new {
+            drop(fs::remove_dir(self.data_dir));
+        }
+    }
 }
 
 /// Refuses a data directory whose restore has begun and not ended.
