@@ -68,10 +68,12 @@ impl Administrator {
                 .next
                 .ok_or_else(wrong_reply)
         };
-        // After this time, the node has closed the copy, so further attempts are useless.
-        let reader = self.with_timeout(self.timeout.min(limits::BACKUP_IDLE_MAX + ADMIN_TIMEOUT_MAX));
+        // If the node is dead or cut off, its copy is gone after this time. But it may also have a slow disk, so later
+        // copies get the whole timeout.
+        let first = self.with_timeout(self.timeout.min(limits::BACKUP_IDLE_MAX + ADMIN_TIMEOUT_MAX));
         let mut next = Some(open().await?);
         while let Some(cursor) = next {
+            let reader = if restarts == 0 { &first } else { self };
             match reader.step(BackupStep::Read(cursor)).await {
                 Ok(part) => {
                     on_part(&part);

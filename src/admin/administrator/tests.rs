@@ -159,10 +159,12 @@ async fn a_change_with_a_lost_reply_stays_unknown() {
     }
 }
 
-/// The node with the first copy of a backup dies before that is read.
+/// The node with the first copy of a backup dies before that is read. Later copies need some attempts.
 #[derive(Default)]
 struct FirstCopyIsLost {
     copies: AtomicUsize,
+    slow_reads: usize,
+    reads: AtomicUsize,
 }
 
 impl AdminCaller for FirstCopyIsLost {
@@ -176,6 +178,11 @@ impl AdminCaller for FirstCopyIsLost {
         let next = match request {
             AdminRequest::Backup(BackupStep::Read(BackupCursor { copy: 0, .. })) => {
                 Err(AdminError::Unreachable("the node is dead".to_owned()))
+            }
+            AdminRequest::Backup(BackupStep::Read(_))
+                if self.reads.fetch_add(1, Ordering::Relaxed) < self.slow_reads =>
+            {
+                Err(AdminError::Unknown("no answer in time".to_owned()))
             }
             AdminRequest::Backup(BackupStep::Read(_)) => Ok(None),
             _ => Ok(Some(BackupCursor {
@@ -210,4 +217,16 @@ async fn a_backup_begins_a_partition_again_when_its_copy_must_be_closed() {
     let (patient, started) = (administrator.with_timeout(Duration::from_hours(1)), clock.now());
     patient.back_up_partition(PartitionId(0), |_| ()).await.unwrap();
     assert!((BACKUP_IDLE_MAX..=BACKUP_IDLE_MAX + ADMIN_TIMEOUT_MAX).contains(&(clock.now() - started)));
+}
+
+/// Symptom: with a slow disk, each copy was given up after 10 s, and the backup failed.
+#[tokio::test(start_paused = true)]
+async fn a_later_copy_gets_the_whole_timeout() {
+    let slow = FirstCopyIsLost {
+        slow_reads: 2000,
+        ..FirstCopyIsLost::default()
+    };
+    let administrator = Administrator::new(Arc::new(slow), paused::clock(), vec!["a".into()]);
+    let patient = administrator.with_timeout(PAUSE * 2100);
+    patient.back_up_partition(PartitionId(0), |_| ()).await.unwrap();
 }
