@@ -35,7 +35,8 @@ def test_the_audit_log_may_be_in_or_beside_a_new_data_directory(tmp_path, path):
 def test_an_audit_log_does_not_take_the_name_of_a_new_data_directory(tmp_path):
     """Symptom: the node created a file with that name, and all later starts failed."""
     (tmp_path / "link").symlink_to(".")
-    for name in "new", "new/data", "link/new", f"../{tmp_path.name}/new":
+    (tmp_path / "dangling").symlink_to("new")
+    for name in "new", "new/data", "link/new", "dangling", f"../{tmp_path.name}/new":
         output = kapu("serve", "--data-dir", tmp_path / "new/data", "--audit-log", tmp_path / name, code=2)
         assert "is the data directory" in output
     assert not (tmp_path / "new").exists()

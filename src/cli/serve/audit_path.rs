@@ -25,7 +25,7 @@ pub fn prepare(path: &Path, data_dir: &Path) -> Result<(), Failure> {
         );
         return Err(Failure::new(Exit::Usage, message));
     }
-    if is_same_or_parent(path, data_dir) {
+    if with_targets(path).any(|step| is_same_or_parent(&step, data_dir)) {
         let message = format!(
             "--audit-log {} is the data directory, or one of its parents; give a file, such as audit.log",
             path.display()
@@ -57,9 +57,13 @@ fn reserved_names() -> impl Iterator<Item = &'static str> {
 
 /// Whether `path`, or a symbolic link that it leads through, has the name of a data file. That file may not exist yet.
 fn has_reserved_name(path: &Path) -> bool {
+    with_targets(path).any(|step| reserved_names().any(|name| step.ends_with(name)))
+}
+
+/// `path`, and the target of each symbolic link that it leads through.
+fn with_targets(path: &Path) -> impl Iterator<Item = PathBuf> {
     let target = |link: &PathBuf| Some(link.with_file_name(link.read_link().ok()?));
-    let mut steps = std::iter::successors(Some(path.to_owned()), target).take(LINKS_MAX);
-    steps.any(|step| reserved_names().any(|name| step.ends_with(name)))
+    std::iter::successors(Some(path.to_owned()), target).take(LINKS_MAX)
 }
 
 fn is_data_file(path: &Path, data_dir: &Path) -> bool {
