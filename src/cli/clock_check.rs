@@ -39,11 +39,12 @@ impl ClockCheck {
         } else {
             return Ok(());
         };
+        let too_low = given.map(|given| format!(". {given} is too low: the data has that token already"));
         Err(format!(
             "the clock of this machine shows {}, but {expected}. With a wrong clock, the tokens of an earlier recovery or \
-             restore may repeat. Correct the clock, or give {FIRST_TOKEN}. N must be above {}, the highest token in the data",
+             restore may repeat. Correct the clock, or give {FIRST_TOKEN}, also from earlier attempts{}",
             date(self.wall_ms),
-            self.last_token
+            too_low.unwrap_or_default()
         ))
     }
 

@@ -126,7 +126,7 @@ pub async fn lost_commits(env: &Env, home: &Home) -> Result<Option<String>, Stor
     }
 }
 
-/// The greatest values in the states of all partitions.
+/// The greatest values in the states of all partitions except the system partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoredState {
     /// See [`StateMachine::longest_grant_ms`].

@@ -26,6 +26,9 @@ pub enum BadBackup {
     /// It is another kind of file.
     #[error("it is not a file of `kapu backup`; if it is compressed, unpack it first")]
     OtherFile,
+    /// It has no bytes.
+    #[error("it is empty, so the command that wrote it has probably failed; use another backup")]
+    Empty,
     /// It may contain rows that this version does not know.
     #[error("its cluster uses feature level {0}; use a newer kapu")]
     Newer(FeatureLevel),
@@ -97,6 +100,9 @@ impl BackupDecoder {
     /// # Errors
     /// [`BadBackup`].
     pub fn open(file: &Bytes) -> Result<(BackupHeader, Self), BadBackup> {
+        if file.is_empty() {
+            return Err(BadBackup::Empty);
+        }
         let rest = file.slice_ref(file.strip_prefix(MAGIC).ok_or(BadBackup::OtherFile)?);
         let mut decoder = Self {
             rest,
@@ -253,6 +259,7 @@ mod tests {
         records.extend(parts.iter().map(|part| encoder.part(part.clone())));
         let file = records.concat();
         assert_eq!(decode(&file), Ok(parts));
+        assert_eq!(decode(&[]), Err(BadBackup::Empty));
         for at in 0..file.len() {
             let mut changed = file.clone();
             changed[at] ^= 1;
