@@ -24,18 +24,17 @@ use crate::network::GrpcNetwork;
 use crate::node::{InitialState, KnownAddresses, restore};
 use crate::security::Credentials;
 use crate::status::{NodeInfo, NodeStatus};
-use crate::storage;
 use crate::types::{ClusterId, FencingToken};
 use crate::wire::backup::{BackupDecoder, MAGIC};
-use marker::{DO_NOT_START, Marker, START_OVER};
+use marker::{Marker, START_OVER};
 pub(super) use marker::{UNFINISHED_RESTORE, refuse_unfinished_restore};
 use summary::{NewCluster, Summary};
 
 /// The name of a cluster from `--rehearsal`.
 const REHEARSAL: &str = "rehearsal";
 const SHORT_PAUSE: &str = "WARNING: --pause is shorter than the longest lease in the backup, so a lock that was granted or \
-    extended after the backup may get a second holder. Restore into an empty directory with a longer --pause, or start \
-    the node only when such leases have ended";
+    extended after the backup may get a second holder. Restore with a longer --pause, or start the node only when \
+    such leases have ended";
 
 /// Arguments of `kapu restore`.
 #[derive(Debug, clap::Args)]
@@ -82,11 +81,9 @@ pub struct RestoreArgs {
 /// runs.
 pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) -> Result<Exit, Failure> {
     let data_dir = args.data_dir.as_deref().filter(|_| !args.check);
-    data_dir.map(refuse_unfinished_restore).transpose()?;
-    data_dir.map(check_empty).transpose()?;
+    let marker = data_dir.map(Marker::acquire).transpose()?;
     let log_engine = args.log_engine.unwrap_or_default().checked()?;
     let given_token = args.first_token.checked()?;
-    let marker = data_dir.map(Marker::create).transpose()?;
     let (header, restoration) = args.read()?;
     let mut summary = Summary::of(&header, &restoration);
     let wall_ms = millis(SystemClock.wall());
@@ -133,7 +130,7 @@ pub async fn run(args: RestoreArgs, credentials: Credentials, output: Output) ->
 
 /// Writes the data directory, unless the old cluster runs. Returns the name and the id of the new cluster.
 async fn create(
-    mut marker: Marker<'_>,
+    marker: Marker<'_>,
     mut state: InitialState,
     credentials: Credentials,
 ) -> Result<(String, ClusterId), Failure> {
@@ -142,9 +139,7 @@ async fn create(
     if state.is_successor {
         old_cluster.check_stopped(credentials).await?;
     }
-    // A node may have begun its start before the marker existed.
-    check_empty(data_dir)?;
-    marker.begin_writing();
+    marker.begin_writing()?;
     if state.is_successor {
         old_cluster
             .remember()
@@ -165,7 +160,7 @@ async fn create(
 }
 
 fn failed_write(why: impl Display) -> Failure {
-    Failure::new(Exit::No, format_args!("{why}. {START_OVER}. {DO_NOT_START}"))
+    Failure::new(Exit::No, format_args!("{why}. {START_OVER}"))
 }
 
 fn old_cluster<'a>(old: &'a NodeStatus, data_dir: &'a Path) -> OldCluster<'a> {
@@ -213,11 +208,10 @@ impl RestoreArgs {
     }
 
     fn unusable(&self, why: impl Display) -> Failure {
-        let message = format!("{} cannot be restored: {why}", self.file.display());
-        match self.check {
-            true => Failure::new(Exit::No, message),
-            false => Failure::new(Exit::No, format_args!("{message}. {DO_NOT_START}")),
-        }
+        Failure::new(
+            Exit::No,
+            format_args!("{} cannot be restored: {why}", self.file.display()),
+        )
     }
 }
 
@@ -234,26 +228,6 @@ pub(super) fn read_file(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
         file.take(limit).read_to_end(&mut bytes)?;
     }
     Ok(bytes)
-}
-
-fn check_empty(data_dir: &Path) -> Result<(), Failure> {
-    let entries = data_dir.read_dir().into_iter().flatten().flatten();
-    let is_data = |path: &Path| storage::file_names().any(|name| path.ends_with(name));
-    let paths = entries
-        .map(|entry| entry.path())
-        .filter(|path| !path.ends_with("lost+found") && !path.ends_with(UNFINISHED_RESTORE));
-    let Some(path) = paths.max_by_key(|path| is_data(path)) else {
-        return Ok(());
-    };
-    let advice = match is_data(&path) {
-        true => {
-            "Data of an old node is newer than a backup: see `kapu recover --help`. But if the files are from a restore \
-             that was never used, or from a node that was started by mistake, move them away while no node runs"
-        }
-        false => "Move all its files away, or choose another directory",
-    };
-    let message = format!("the data directory is not empty: {} exists. {advice}", path.display());
-    Err(Failure::new(Exit::Usage, message))
 }
 
 #[cfg(test)]

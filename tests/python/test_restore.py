@@ -68,16 +68,35 @@ def test_a_short_pause_gets_a_warning(tmp_path, file):
     assert short in kapu("restore", file, "--pause=1s", "--data-dir", tmp_path / "short", "--output=json")
 
 
-def test_no_node_starts_after_a_restore_that_died_while_it_read_the_backup(tmp_path, file):
-    """Symptom: the restore ran out of memory, and then the node granted a held lock with token 1."""
-    command = [os.environ["KAPU_BINARY"], "restore", "-", "--pause=1h", "--data-dir", tmp_path / "1"]
+def test_no_node_starts_until_a_restore_has_succeeded(tmp_path, file):
+    """Symptom: after a mistyped file name, or a lack of memory, the node granted a held lock with token 1."""
+    into = ["--pause=1h", "--data-dir", tmp_path / "1"]
+    serve = ["serve", "--listen", free_address(), "--data-dir", tmp_path / "1"]
+    kapu("restore", tmp_path / "mistyped", *into, code=1)
+    assert "has not finished" in kapu(*serve, code=78)
+    command = [os.environ["KAPU_BINARY"], "restore", "-", *into]
     with subprocess.Popen(command, stdin=subprocess.PIPE, env=environment()) as restore:
         try:
-            poll((tmp_path / "1/unfinished-restore").exists)
+            # More than a pipe holds, so the restore has begun to read.
+            restore.stdin.write(file.read_bytes() + bytes(1 << 21))
+            restore.stdin.flush()
+            assert "another `kapu restore` runs" in kapu("restore", file, *into, code=1)
         finally:
             restore.kill()
-    assert "has not finished" in kapu("serve", "--listen", free_address(), "--data-dir", tmp_path / "1", code=78)
-    assert "has not finished" in kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "1", code=78)
+    assert "has not finished" in kapu(*serve, code=78)
+    kapu("restore", file, *into)
+    assert not (tmp_path / "1/unfinished-restore").exists()
+
+
+def test_only_the_files_of_a_failed_restore_are_to_be_deleted(tmp_path, file):
+    """Symptom: the operator gave a restore up and put the old files back, and was told to delete them."""
+    into = ["--pause=1h", "--data-dir", tmp_path / "1"]
+    kapu("restore", tmp_path / "mistyped", *into, code=1)
+    (tmp_path / "1/log.redb").touch()
+    assert "delete only the file" in kapu("recover", *into, code=78)
+    assert "see `kapu recover --help`" in kapu("restore", file, *into, code=2)
+    os.truncate(tmp_path / "1/unfinished-restore", 1)
+    assert "Delete all files" in kapu("restore", file, *into, code=78)
 
 
 def test_a_backup_names_the_files_of_killed_backups(tmp_path):
@@ -101,7 +120,7 @@ def test_a_restore_needs_a_first_token_if_the_clock_is_behind_the_backup(tmp_pat
     restore = ["restore", file, "--pause=1h", "--data-dir", new]
     postpone(file, 3_600_000)
     assert "Correct the clock, or give `--first-token" in kapu(*restore, code=1)
-    assert not new.exists()
+    assert os.listdir(new) == ["unfinished-restore"]
     assert "WARNING: the clock" in kapu("restore", file, "--check")
     assert "WARNING" not in kapu(*restore, "--first-token", 10**12)
 
