@@ -33,8 +33,8 @@ use summary::{NewCluster, Summary};
 /// The name of a cluster from `--rehearsal`.
 const REHEARSAL: &str = "rehearsal";
 const SHORT_PAUSE: &str = "WARNING: --pause is shorter than the longest lease in the backup, so a lock that was granted or \
-    extended after the backup may get a second holder. Restore with a longer --pause, or start the node only when \
-    such leases have ended";
+    extended after the backup may get a second holder. Restore into an empty directory with a longer --pause, or start \
+    the node only when such leases have ended";
 
 /// Arguments of `kapu restore`.
 #[derive(Debug, clap::Args)]
@@ -160,7 +160,10 @@ async fn create(
 }
 
 fn failed_write(why: impl Display) -> Failure {
-    Failure::new(Exit::No, format_args!("{why}. {START_OVER}"))
+    Failure::new(
+        Exit::No,
+        format_args!("{why}. {START_OVER}. Do not start the node in between"),
+    )
 }
 
 fn old_cluster<'a>(old: &'a NodeStatus, data_dir: &'a Path) -> OldCluster<'a> {

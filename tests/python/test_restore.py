@@ -88,7 +88,7 @@ def test_no_node_starts_until_a_restore_has_succeeded(tmp_path, file):
     assert not (tmp_path / "1/unfinished-restore").exists()
 
 
-def test_only_the_files_of_a_failed_restore_are_to_be_deleted(tmp_path, file):
+def test_old_data_beside_a_marker_is_not_called_a_failed_restore(tmp_path, file):
     """Symptom: the operator gave a restore up and put the old files back, and was told to delete them."""
     into = ["--pause=1h", "--data-dir", tmp_path / "1"]
     kapu("restore", tmp_path / "mistyped", *into, code=1)
@@ -96,7 +96,10 @@ def test_only_the_files_of_a_failed_restore_are_to_be_deleted(tmp_path, file):
     assert "delete only the file" in kapu("recover", *into, code=78)
     assert "see `kapu recover --help`" in kapu("restore", file, *into, code=2)
     os.truncate(tmp_path / "1/unfinished-restore", 1)
-    assert "Delete all files" in kapu("restore", file, *into, code=78)
+    assert "Move all files except" in kapu("restore", file, *into, code=78)
+    (tmp_path / "1/log.redb").unlink()
+    kapu("restore", tmp_path / "mistyped", *into, code=1)
+    assert "delete only the file" in kapu("recover", *into, code=78)
 
 
 def test_a_backup_names_the_files_of_killed_backups(tmp_path):

@@ -19,7 +19,7 @@ use crate::storage::file_names;
 pub const UNFINISHED_RESTORE: &str = "unfinished-restore";
 /// What to do after a restore has failed in its writes.
 pub(super) const START_OVER: &str =
-    "Delete all files in the data directory except unfinished-restore, and repeat the restore";
+    "Move all files except unfinished-restore out of the data directory, and repeat the restore";
 
 /// The marker, locked by this process.
 pub(super) struct Marker<'a> {
@@ -41,11 +41,10 @@ impl<'a> Marker<'a> {
             .mode(0o700)
             .create(data_dir)
             .map_err(cannot_write)?;
-        let file = File::options()
-            .append(true)
-            .create(true)
-            .open(&path)
-            .map_err(cannot_write)?;
+        // The marker of an earlier restore may belong to another user.
+        let blocked = if path.exists() { &path } else { data_dir };
+        let file = File::options().append(true).create(true).open(&path);
+        let file = file.map_err(|error| Failure::cannot_write(blocked, &error))?;
         file.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => Failure::new(
                 Exit::No,
@@ -61,6 +60,7 @@ impl<'a> Marker<'a> {
             refuse_unfinished_restore(data_dir)?;
         }
         check_empty(data_dir)?;
+        file.set_len(0).map_err(cannot_write)?;
         Ok(Self { data_dir, file })
     }
 
@@ -85,7 +85,7 @@ pub fn refuse_unfinished_restore(data_dir: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     let advice = match has_written(&path) {
-        true => format!("it has failed. {START_OVER}"),
+        true => format!("it has failed. {START_OVER}. If you no longer want to restore, move that file out, too"),
         false => format!(
             "repeat it. If you no longer want to restore, delete only the file {}",
             path.display()

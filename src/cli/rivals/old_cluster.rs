@@ -109,7 +109,7 @@ impl OldCluster<'_> {
     ) -> Result<BTreeMap<String, Vec<NodeStatus>>, Failure> {
         let check = async |address: &String| match self.check(client, address).await {
             Ok(harmless) => Ok((address.clone(), harmless)),
-            Err(why) => Err(Failure::new(Exit::No, format_args!("nothing was changed: {why}"))),
+            Err(why) => Err(Failure::new(Exit::No, format_args!("no data was changed: {why}"))),
         };
         join_all(addresses.iter().map(check)).await.into_iter().collect()
     }
