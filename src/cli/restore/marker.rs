@@ -29,6 +29,10 @@ pub(super) struct Marker<'a> {
 
 impl<'a> Marker<'a> {
     /// Marks an empty directory, and creates it if needed. Takes over the marker of a restore that has failed.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the marker exists before a node opens its disk"
+    )]
     pub fn acquire(data_dir: &'a Path) -> Result<Self, Failure> {
         let (path, cannot_write) = (data_dir.join(UNFINISHED_RESTORE), |error| {
             Failure::cannot_write(data_dir, &error)
