@@ -22,7 +22,8 @@ def back_up_and_lose_the_disk(cluster):
     for _ in range(2):
         kapu("backup", file, "--overwrite", "--endpoints", node.address)
     node.kill()
-    assert "see `kapu recover --help`" in kapu("restore", file, "--pause=1h", "--data-dir", cluster.folder / "1", code=2)
+    refusal = kapu("restore", file, "--pause=1h", "--data-dir", cluster.folder / "1", code=2)
+    assert "is not empty" in refusal and "see `kapu recover --help`" in refusal
     shutil.rmtree(cluster.folder / "1")
     return node, file
 
@@ -35,6 +36,7 @@ def test_an_empty_cluster_neither_replaces_the_backup_nor_runs_beside_the_restor
         assert "so it stays" in kapu("backup", file, "--overwrite", "--endpoints", node.address, code=1)
         assert json.loads(kapu("restore", file, "--check", "--output=json"))["holds"] == 1
         assert "with the same name" in kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "new", code=1)
+        assert "WARNING" in kapu("restore", file, "--pause=1s", "--data-dir", tmp_path / "new", "--rehearsal")
 
 
 def postpone(file, ms):
