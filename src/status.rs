@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::clock::millis;
 use crate::hlc::Hlc;
 use crate::raft::{FollowerStatus, Membership, Role};
 use crate::types::{ClusterId, FeatureLevel, Index, NodeId, PartitionId, Term};
@@ -150,9 +151,8 @@ impl NodeStatus {
     /// The same as a text for users, if there is a pause.
     #[must_use]
     pub fn pause_warning(&self) -> Option<String> {
-        let left = humantime::format_duration(Duration::from_secs(self.pause_seconds()));
-        (!left.get_ref().is_zero())
-            .then(|| format!("no locks are granted for another {left}, because the cluster was recovered or restored"))
+        let left = Duration::from_secs(self.pause_seconds());
+        (!left.is_zero()).then(|| describe_pause(left))
     }
 
     /// All replicas of this node, with that of the system partition last.
@@ -275,4 +275,10 @@ impl PartitionStatus {
     pub fn has_state(&self) -> bool {
         self.membership.has_state(self.last)
     }
+}
+
+/// What users are told during the pause after a recovery or a restore. The time is rounded up to seconds.
+pub(crate) fn describe_pause(left: Duration) -> String {
+    let left = humantime::format_duration(Duration::from_secs(millis(left).div_ceil(1000)));
+    format!("no locks are granted for another {left}, because the cluster was recovered or restored")
 }

@@ -12,6 +12,7 @@ use crate::client::{Client, ClientError, Waiting};
 use crate::clock::{Clock as _, SystemClock};
 use crate::limits;
 use crate::lock::{Command, HoldId, Holder, Request};
+use crate::status::describe_pause;
 use crate::types::{FencingToken, Owner, Resource};
 
 /// The timeout of the unlock request after a signal during the wait.
@@ -71,6 +72,7 @@ pub fn describe(holder: &Holder) -> String {
 enum Reported {
     Reason(String),
     Place(Resource, FencingToken, u64),
+    Pause,
 }
 
 /// Prints what an acquisition waits for, each time that this changes. The reasons why a cluster does not answer may
@@ -83,6 +85,7 @@ pub fn report_waiting() -> impl Fn(&Resource, &Waiting) + Send + Sync + 'static 
                 let message = Failure::from(error.clone()).message;
                 (Reported::Reason(message.clone()), format!("trying again: {message}"))
             }
+            Waiting::Paused { ends_in } => (Reported::Pause, describe_pause(*ends_in)),
             Waiting::InLine { ahead, holder } => {
                 let place = match *ahead {
                     0 => "next in line".to_owned(),

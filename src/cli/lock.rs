@@ -12,7 +12,7 @@ use crate::cli::holder::{
 use crate::cli::output::note;
 use crate::cli::signals::Signals;
 use crate::cli::work::{self, Times, WorkArgs};
-use crate::client::{Client, ClientError, LockBuilder};
+use crate::client::{Client, ClientError, LockBuilder, Waiting};
 use crate::limits;
 use crate::lock::HoldId;
 use crate::types::{Owner, Permits, Resource};
@@ -119,10 +119,13 @@ pub async fn run(args: LockArgs, client: &Client) -> Result<Exit, Failure> {
         let lock = lock.ttl(args.ttl).wait(args.wait()).owner(owner.clone());
         let lock = lock.permits(args.sharing.permits().0).info(args.work.info());
         let lock = lock.lock_delay(args.work.lock_delay);
-        match args.quiet {
-            true => lock,
-            false => lock.on_waiting(report_waiting()),
-        }
+        let (report, is_quiet) = (report_waiting(), args.quiet);
+        lock.on_waiting(move |name, waiting| {
+            // During a pause, the command runs on no machine. Somebody must hear of that.
+            if !is_quiet || matches!(waiting, Waiting::Paused { .. }) {
+                report(name, waiting);
+            }
+        })
     };
     let acquire = client
         .lock_all(args.names.iter().map(Resource::to_string))
@@ -180,7 +183,7 @@ async fn not_free(args: &LockArgs, client: &Client) -> Failure {
         .flatten()
         .collect();
     let reason = match holders.is_empty() {
-        true => "nobody holds it now. It was just released, or the cluster grants no locks during its pause after a recovery or a restore; `kapu status` shows that".to_owned(),
+        true => "nobody holds it now".to_owned(),
         false => holders.join("; "),
     };
     let within = match args.wait() {

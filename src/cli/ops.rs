@@ -17,6 +17,7 @@ use crate::cli::signals::Signals;
 use crate::client::{Client, ClientError, Earlier};
 use crate::clock::millis;
 use crate::lock::{Acquire, Command, HoldId, Outcome, Query, Request};
+use crate::status::describe_pause;
 use crate::types::{AcquisitionId, FencingToken, Info, InvalidInput, LeaseId, Owner, Resource};
 use answer::Answer;
 
@@ -223,6 +224,11 @@ async fn wait_in_line(
             return leave_line(client, waiting, outcome, &earlier).await;
         }
         let outcome = client.request_in_line(&waiting, left, &mut earlier).await;
+        if let Ok(Outcome::Paused { ends_in_ms }) = outcome
+            && !matches!(last, Some(Ok(Outcome::Paused { .. })))
+        {
+            note(describe_pause(Duration::from_millis(ends_in_ms)));
+        }
         match &outcome {
             Ok(Outcome::Waiting { .. }) => {}
             Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => clock.sleep(BUSY_PAUSE.min(left)).await,

@@ -48,6 +48,12 @@ pub enum Waiting {
     /// The last request failed, and is repeated: the cluster does not reply at the moment, or a limit is reached
     /// ([`ClientError::Full`]).
     Retrying(ClientError),
+    /// The cluster was recovered or restored, and grants no locks yet. This is also reported without a wait, because
+    /// the result is only [`ClientError::Busy`].
+    Paused {
+        /// The rest of the pause.
+        ends_in: Duration,
+    },
 }
 
 type OnWaiting = Arc<dyn Fn(&Resource, &Waiting) + Send + Sync>;
@@ -189,8 +195,8 @@ impl LockBuilder {
         self
     }
 
-    /// Calls `report` with the name of the lock every few seconds while the acquisition waits, first after less than a
-    /// second.
+    /// Calls `report` with the name of the lock at least every few seconds while the acquisition waits, first after
+    /// less than a second.
     pub fn on_waiting(mut self, report: impl Fn(&Resource, &Waiting) + Send + Sync + 'static) -> Self {
         self.on_waiting = Some(Arc::new(report));
         self
@@ -367,6 +373,10 @@ impl Acquisition {
                 }
                 answer => answer?,
             };
+            if let Outcome::Paused { ends_in_ms } = answer.outcome {
+                let ends_in = Duration::from_millis(ends_in_ms);
+                self.report(&Waiting::Paused { ends_in });
+            }
             match answer.outcome {
                 Outcome::Locked {
                     fencing_token,
