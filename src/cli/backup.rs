@@ -126,6 +126,8 @@ impl BackupArgs {
         }
         let failed = |error| self.cannot_write(&error);
         let folder = self.file.with_file_name(".");
+        // The error of `tempfile` would name a file that the user does not know.
+        folder.metadata().map_err(failed)?;
         warn_of_unfinished(&folder);
         let mut file = tempfile::NamedTempFile::with_prefix_in(UNFINISHED, &folder).map_err(failed)?;
         let written = self.copy_all(client, file.as_file_mut()).await?;

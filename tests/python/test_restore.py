@@ -112,6 +112,21 @@ def test_a_backup_names_the_files_of_killed_backups(tmp_path):
         assert "have left 1 unfinished file." in kapu(*backup)
 
 
+def test_a_large_backup_can_be_replaced(tmp_path):
+    """Only the beginning of the old file is read."""
+    with Cluster(tmp_path, []) as cluster:
+        backup = ["backup", tmp_path / "backup", "--overwrite", "--endpoints", cluster.nodes[0].address]
+        kapu(*backup)
+        os.truncate(tmp_path / "backup", 1 << 40)
+        kapu(*backup)
+        kapu("restore", tmp_path / "backup", "--check")
+
+
+def test_a_backup_into_a_missing_folder_names_no_temporary_file(tmp_path):
+    refusal = kapu("backup", tmp_path / "missing/backup", "--endpoints", free_address(), code=1)
+    assert "No such file or directory" in refusal and "unfinished" not in refusal
+
+
 def test_only_data_files_are_called_the_data_of_an_old_node(tmp_path, file):
     """Symptom: the audit log of a failed start led to `kapu recover`."""
     (tmp_path / "new").mkdir()
@@ -162,6 +177,19 @@ def test_during_the_pause_an_extension_needs_its_token(tmp_path):
         assert reply.status_code == 503 and "with fencing_token" in reply.text
         reply = node.post("/v1/locks/try-extend", resource="a", owner="eA==", expiresMs=LONG_MS, durability=1)
         assert reply.json()["type"] == 103  # InvalidOwner
+
+
+def test_commands_that_want_a_lock_report_the_pause(tmp_path):
+    """Symptom: a wait was silent, and with --quiet a nightly job ran on no machine, without a mail."""
+    with Cluster(tmp_path, []) as cluster:
+        node, file = back_up_and_lose_the_disk(cluster)
+        kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "1")
+        cluster.heal()
+        node.holder("a")
+        pause, free_lock = "no locks are granted for another", ["b", "--endpoints", node.address]
+        assert kapu("lock", *free_lock, "--wait=1s", "--", "true", code=75).count(pause) == 1
+        assert pause in kapu("lock", *free_lock, "--quiet", "--at-least=1m", "--", "true", code=75)
+        assert kapu("try-lock", *free_lock, "--wait=1s", code=1).count(pause) == 1
 
 
 def test_the_command_watch_tells_a_script_of_the_gap(tmp_path, threads):
