@@ -47,6 +47,25 @@ def test_a_node_does_not_start_while_a_reader_blocks_its_checkpoint(node, reader
     assert node.holder(name)["owner"] == "a"
 
 
+def test_a_link_to_the_database_is_refused(node, tmp_path, name):
+    """Symptom: SQLite kept its WAL beside the target, and kapu checked another file."""
+    assert node.post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS).ok
+    node.kill()
+    files = ["blobs.sqlite", "blobs.sqlite-wal"]
+    for file in files:
+        os.rename(tmp_path / "1" / file, tmp_path / file)
+    (tmp_path / "1/blobs.sqlite").symlink_to(tmp_path / "blobs.sqlite")
+    node.start()
+    assert node.process.wait(TIMEOUT) != 0
+    node.logs("it is a symbolic link")
+    node.kill()
+    for file in files:
+        os.rename(tmp_path / file, tmp_path / "1" / file)
+    node.start()
+    poll(node.is_ready)
+    assert node.holder(name)["owner"] == "a"
+
+
 @needs_strace
 @pytest.mark.parametrize("call", ["fsync", "pread64"])
 def test_a_disk_error_ends_the_first_start_and_the_second_one_works(tmp_path, call):
