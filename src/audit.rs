@@ -8,10 +8,9 @@
 //! - `api/audit.rs` and `cli/audit_file.rs` record what only this node knows: requests, its stop, and lost lines.
 
 use std::fmt::Display;
-use std::time::{Duration, UNIX_EPOCH};
 
 use crate::clock::{Clock as _, SystemClock, millis};
-use crate::hlc::YEAR_9999_END_MS;
+use crate::date::precise_date;
 use crate::limits::PARTITION_TIME_AHEAD_MS_MAX;
 
 /// The tracing target.
@@ -34,7 +33,7 @@ pub fn time(at_ms: u64) -> impl Display {
     } else {
         at_ms
     };
-    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at_ms.min(YEAR_9999_END_MS)))
+    precise_date(at_ms)
 }
 
 /// The time of this node, if the time of an entry is far ahead of it. The entry may have a wrong time then.

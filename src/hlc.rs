@@ -13,16 +13,15 @@ mod shared;
 mod tests;
 
 use std::fmt;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
+use crate::date::precise_date;
 use crate::limits;
 
 pub use shared::SharedHybridClock;
 
 /// The number of bits of the counter.
 const COUNTER_BITS: u32 = 16;
-/// The last millisecond that RFC 3339 can express.
-pub(crate) const YEAR_9999_END_MS: u64 = 253_402_300_799_999;
 
 /// A hybrid timestamp: 48 bits of milliseconds since the Unix epoch, then 16 bits of a counter within the millisecond.
 ///
@@ -67,9 +66,7 @@ impl Hlc {
 impl fmt::Display for Hlc {
     /// RFC 3339 in UTC, followed by the counter: `2026-11-26T10:00:00.123Z+7`.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let since_1970 = Duration::from_millis(self.millis().min(YEAR_9999_END_MS));
-        let time = humantime::format_rfc3339_millis(UNIX_EPOCH + since_1970);
-        write!(formatter, "{time}+{}", self.counter())
+        write!(formatter, "{}+{}", precise_date(self.millis()), self.counter())
     }
 }
 

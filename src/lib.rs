@@ -51,6 +51,7 @@
 
 #[doc(hidden)]
 pub mod clock;
+mod date;
 #[doc(hidden)]
 pub mod env;
 #[doc(hidden)]

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use crate::cli::output::date;
 use crate::clock::millis;
+use crate::date::date;
 use crate::limits::PARTITION_TIME_AHEAD_MS_MAX;
 use crate::lock::SKIP_GROWS_FROM_MS;
 use crate::storage::advice::FIRST_TOKEN;

@@ -5,14 +5,12 @@
 
 use std::fmt::{Display, Write as _};
 use std::io::{self, IsTerminal, Write};
-use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Serialize;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::stderr;
-use crate::hlc::YEAR_9999_END_MS;
 
 /// The format of results.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -101,13 +99,6 @@ pub fn printable(text: &str) -> String {
         .to_string()
         .replace("\\\"", "\"")
         .replace("\\'", "'")
-}
-
-/// A time of a wall clock in RFC 3339, to the second.
-#[must_use]
-pub fn date(wall_ms: u64) -> String {
-    let since_1970 = Duration::from_millis(wall_ms.min(YEAR_9999_END_MS));
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + since_1970).to_string()
 }
 
 /// A number with a noun whose plural ends in "s": `1 hold`, `2 holds`.

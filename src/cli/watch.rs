@@ -1,6 +1,6 @@
 //! `kapu watch`: what happens to locks, one line for each event.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use serde::Serialize;
 
@@ -9,6 +9,7 @@ use crate::cli::holder::REPORT_EVERY;
 use crate::cli::output::{Output, Report, add_field, has_reader, note, printable};
 use crate::client::{Client, ClientError, Position, WatchTarget};
 use crate::clock::{Clock as _, SystemClock};
+use crate::date::precise_date;
 use crate::lock::Event;
 use crate::types::{Resource, check_prefix};
 
@@ -134,7 +135,6 @@ fn explain(error: ClientError) -> Failure {
 
 impl Line {
     fn of(event: Event, position: &Position) -> Self {
-        let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(event.at_ms));
         Self {
             event: event.kind.to_string(),
             resource: event.resource.to_string(),
@@ -142,7 +142,7 @@ impl Line {
             fencing_token: Some(event.fencing_token.0).filter(|token| *token > 0),
             expires_in_ms: Some(event.expires_in_ms).filter(|left| *left > 0),
             info: event.info.as_str().to_owned(),
-            time: time.to_string(),
+            time: precise_date(event.at_ms).to_string(),
             position: position.to_string(),
         }
     }
@@ -170,5 +170,28 @@ impl Report for Gap {
     /// Users read the note on stderr.
     fn text(&self) -> String {
         String::new()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lock::EventKind;
+    use crate::types::{FencingToken, Info, Owner};
+
+    /// Symptom: the command panicked at this reply.
+    #[test]
+    fn an_event_after_the_year_9999_is_printed() {
+        let event = Event {
+            kind: EventKind::Granted,
+            resource: Resource::new("a").unwrap(),
+            owner: Owner::new(b"x").unwrap(),
+            info: Info::default(),
+            fencing_token: FencingToken(1),
+            expires_in_ms: 1,
+            at_ms: u64::MAX,
+        };
+        let line = Line::of(event, &"0000000000000001/0:1.0.1".parse().unwrap());
+        assert_eq!(line.time, "9999-12-31T23:59:59.999Z");
     }
 }

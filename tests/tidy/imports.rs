@@ -7,7 +7,7 @@ use super::source::{Source, lines_with, names_below};
 
 /// The layers of the modules, lowest first.
 const LAYERS: [&[&str]; 10] = [
-    &["types", "env", "clock"],
+    &["types", "env", "clock", "date"],
     &["limits", "error", "config", "machine", "hlc", "warning"],
     &["raft", "lock", "map", "audit", "security", "metrics", "trace"],
     &["wire", "storage", "status", "admin", "events", "server", "discovery"],

@@ -7,7 +7,8 @@ use super::Objections;
 use super::source::{Source, lines_with, names_below};
 
 /// Pure files and folders.
-const PURE: [&str; 13] = [
+const PURE: [&str; 14] = [
+    "src/date.rs",
     "src/types.rs",
     "src/types/",
     "src/limits.rs",

@@ -5,7 +5,8 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::admin::BackupHeader;
-use crate::cli::output::{Report, counted, date};
+use crate::cli::output::{Report, counted};
+use crate::date::date;
 use crate::lock::Restoration;
 
 #[derive(Serialize)]
@@ -38,7 +39,7 @@ impl Summary {
         Self {
             cluster: header.status.cluster.clone(),
             cluster_id: header.status.cluster_id.to_string(),
-            created_at: date(header.created_at_ms),
+            created_at: date(header.created_at_ms).to_string(),
             partitions: header.partitions,
             holds: restoration.holds,
             holds_of_sessions: restoration.of_sessions,

@@ -2,7 +2,6 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
 
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::client::{Resumption, WebPkiServerVerifier};
@@ -14,6 +13,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 
 use super::{Files, Tls};
+use crate::date::date;
 use crate::security::{Certificate, FileError};
 
 const VERSIONS_ARE_SUPPORTED: &str = "ring supports TLS 1.2 and 1.3";
@@ -111,12 +111,12 @@ pub fn explain(error: &Error) -> String {
         // The texts of rustls contain the current time, so each repetition would be logged as a new error.
         Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. }) => format!(
             "the certificate is not valid before {}; check the clock of this machine, and of the one that has created it",
-            date(*not_before)
+            date_of(*not_before)
         ),
         Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
             format!(
                 "the certificate has expired at {}; renew it, or check the clock of this machine",
-                date(*not_after)
+                date_of(*not_after)
             )
         }
         Error::InvalidCertificate(error) => error.to_string(),
@@ -126,9 +126,8 @@ pub fn explain(error: &Error) -> String {
     }
 }
 
-/// A time of a certificate. Its year has four digits, so it can be formatted.
-fn date(time: UnixTime) -> impl Display {
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(time.as_secs()))
+fn date_of(time: UnixTime) -> impl Display {
+    date(time.as_secs().saturating_mul(1000))
 }
 
 /// Everything that follows from one version of the files.
@@ -214,6 +213,8 @@ impl Configs {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     /// Symptom: a node logged the same refused certificate every second.
