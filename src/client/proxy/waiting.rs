@@ -98,7 +98,13 @@ impl Proxy {
     /// without a session also stays if the cluster does not reply during the wait.
     pub async fn wait_for_turn(&self, wanted: &Acquire, time: Duration) -> Result<(), ClientError> {
         let ttl_ms = wanted.ttl_ms.clamp(PLACE_MS_MIN, limits::KEPT_PLACE_TTL_MS_MAX);
-        let place = self.place(wanted.leave(), Duration::from_millis(ttl_ms))?;
+        // The place of a session lasts as long as the session, so only a `Leave` ends it.
+        let is_of_session = wanted.owner.session().is_some();
+        let retry_for = match is_of_session {
+            true => GIVE_UP_MAX,
+            false => Duration::from_millis(ttl_ms),
+        };
+        let place = self.place(wanted.leave(), retry_for)?;
         // All attempts must expire before the `Leave` below times out. Otherwise a delayed one could take the lock
         // after this call has returned.
         let until = self
@@ -111,8 +117,7 @@ impl Proxy {
             ..wanted.clone()
         };
         let waiting = self.wait_in_line(waiter, until);
-        // The place of a session would last as long as the session.
-        let keeps_place = |error: &ClientError| error.is_retryable() && wanted.owner.session().is_none();
+        let keeps_place = |error: &ClientError| error.is_retryable() && !is_of_session;
         // An early return gives up the place.
         let result = tokio::select! {
             biased;
