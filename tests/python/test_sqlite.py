@@ -56,8 +56,8 @@ def test_a_link_to_the_database_is_refused(node, tmp_path, name):
         os.rename(tmp_path / "1" / file, tmp_path / file)
     (tmp_path / "1/blobs.sqlite").symlink_to(tmp_path / "blobs.sqlite")
     node.start()
-    assert node.process.wait(TIMEOUT) != 0
-    node.logs("it is a symbolic link")
+    assert node.process.wait(TIMEOUT) == 78
+    node.logs("blobs.sqlite is a symbolic link")
     node.kill()
     for file in files:
         os.rename(tmp_path / file, tmp_path / "1" / file)

@@ -74,10 +74,10 @@ impl SqliteBlobs {
         // SQLite would keep its WAL beside the target, where no check of kapu looks.
         if path.is_symlink() {
             let reason = format!(
-                "it is a symbolic link. Replace the link with its target, and also move the target's {WAL_FILE} into the data \
+                "is a symbolic link. Replace the link with its target, and also move the target's {WAL_FILE} into the data \
                  directory. To use another disk, move the whole data directory"
             );
-            return Err(StorageError::Io { file, reason });
+            return Err(StorageError::Mismatch { file, reason });
         }
         let has_wal = NamedFile::open(disk, WAL_FILE)?.len()? > 0;
         // SQLite would create a new database with a new WAL. That WAL would damage the right file when it is put back.
