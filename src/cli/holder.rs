@@ -72,6 +72,7 @@ pub fn describe(holder: &Holder) -> String {
 enum Reported {
     Reason(String),
     Place(Resource, FencingToken, u64),
+    NoPlace(Resource, FencingToken),
     Pause,
 }
 
@@ -86,6 +87,10 @@ pub fn report_waiting() -> impl Fn(&Resource, &Waiting) + Send + Sync + 'static 
                 (Reported::Reason(message.clone()), format!("trying again: {message}"))
             }
             Waiting::Paused { ends_in } => (Reported::Pause, describe_pause(*ends_in)),
+            Waiting::WithoutPlace { holder } => (
+                Reported::NoPlace(name.clone(), holder.fencing_token),
+                format!("waiting for {name}, without a place in line; {}", describe(holder)),
+            ),
             Waiting::InLine { ahead, holder } => {
                 let place = match *ahead {
                     0 => "next in line".to_owned(),

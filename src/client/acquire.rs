@@ -19,8 +19,9 @@ use super::guard::{Grant, HoldTime, LockGuard};
 use super::lease::Lease;
 use super::reentrant::ReentrantLock;
 use super::retry::Backoff;
+use super::waiting::Waiting;
 use crate::clock::millis;
-use crate::lock::{Acquire, Command, HoldId, Holder, Outcome, Request};
+use crate::lock::{Acquire, Command, HoldId, Outcome, Request};
 use crate::types::{self, FencingToken, Info, Owner, Permits, Resource};
 
 const TTL_DEFAULT: Duration = Duration::from_secs(30);
@@ -34,27 +35,6 @@ const BUSY_PAUSE_MAX: Duration = Duration::from_millis(250);
 const FIRST_WAIT: Duration = Duration::from_secs(1);
 /// How long to try to leave the line before the program learns that it does not have the lock.
 const LEAVE_MAX: Duration = Duration::from_secs(1);
-
-/// Why an acquisition does not have the lock yet.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Waiting {
-    /// Others have it.
-    InLine {
-        /// The number of waiters that get the lock earlier; 1,000 means at least that many.
-        ahead: u64,
-        /// The current holder, or one of them.
-        holder: Holder,
-    },
-    /// The last request failed, and is repeated: the cluster does not reply at the moment, or a limit is reached
-    /// ([`ClientError::Full`]).
-    Retrying(ClientError),
-    /// The cluster was recovered or restored, and grants no locks yet. This is also reported without a wait, because
-    /// the result is only [`ClientError::Busy`].
-    Paused {
-        /// The rest of the pause.
-        ends_in: Duration,
-    },
-}
 
 type OnWaiting = Arc<dyn Fn(&Resource, &Waiting) + Send + Sync>;
 
@@ -373,9 +353,8 @@ impl Acquisition {
                 }
                 answer => answer?,
             };
-            if let Outcome::Paused { ends_in_ms } = answer.outcome {
-                let ends_in = Duration::from_millis(ends_in_ms);
-                self.report(&Waiting::Paused { ends_in });
+            if let Some(waiting) = Waiting::of(&answer.outcome, !left.is_zero()) {
+                self.report(&waiting);
             }
             match answer.outcome {
                 Outcome::Locked {
@@ -387,7 +366,7 @@ impl Acquisition {
                     return Ok(Some(self.hold(fencing_token, slot, lease).await));
                 }
                 Outcome::Waiting { .. } if left.is_zero() => return Ok(None),
-                Outcome::Waiting { ahead, holder } => self.report(&Waiting::InLine { ahead, holder }),
+                Outcome::Waiting { .. } => {}
                 // `LockDoesNotExist` and `InvalidOwner` come from `confirm`: the hold ended before the extend.
                 Outcome::Busy(_) | Outcome::Paused { .. } | Outcome::LockDoesNotExist | Outcome::InvalidOwner => {
                     if left.is_zero() {

@@ -56,9 +56,10 @@ mod renewal;
 mod retry;
 mod router;
 mod several;
+mod waiting;
 mod watch;
 
-pub use acquire::{LockBuilder, Waiting};
+pub use acquire::LockBuilder;
 pub use caller::{CallOptions, Caller, OnForcedRelease};
 #[cfg(feature = "cli")]
 pub(crate) use client::line::Earlier;
@@ -69,4 +70,5 @@ pub use guard::LockGuard;
 pub use list::List;
 pub use reentrant::{ReentrantGuard, ReentrantLock};
 pub use several::{LockAllBuilder, LockGuards};
+pub use waiting::Waiting;
 pub use watch::{BadPosition, Observer, Position, Watch, WatchTarget};

@@ -1,0 +1,47 @@
+//! What a program is told while it waits for a lock.
+
+use std::time::Duration;
+
+use super::ClientError;
+use crate::lock::{Holder, Outcome};
+
+/// Why an acquisition does not have the lock yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Waiting {
+    /// Others have it.
+    InLine {
+        /// The number of waiters that get the lock earlier; 1,000 means at least that many.
+        ahead: u64,
+        /// The current holder, or one of them.
+        holder: Holder,
+    },
+    /// Others have it, and the acquisition has no place in the line. It has lost its place, or there are no lines
+    /// during the pause after a recovery or a restore.
+    WithoutPlace {
+        /// The current holder, or one of them.
+        holder: Holder,
+    },
+    /// The last request failed, and is repeated: the cluster does not reply at the moment, or a limit is reached
+    /// ([`ClientError::Full`]).
+    Retrying(ClientError),
+    /// The lock is free, but the cluster pauses after a recovery or a restore. This is reported even without a wait,
+    /// because the error is only [`ClientError::Busy`].
+    Paused {
+        /// The rest of the pause.
+        ends_in: Duration,
+    },
+}
+
+impl Waiting {
+    /// What to report after `outcome`. `has_time_left` is false for the last attempt.
+    pub(super) fn of(outcome: &Outcome, has_time_left: bool) -> Option<Self> {
+        match outcome.clone() {
+            Outcome::Waiting { ahead, holder } if has_time_left => Some(Self::InLine { ahead, holder }),
+            Outcome::Busy(holder) if has_time_left => Some(Self::WithoutPlace { holder }),
+            Outcome::Paused { ends_in_ms } => Some(Self::Paused {
+                ends_in: Duration::from_millis(ends_in_ms),
+            }),
+            _ => None,
+        }
+    }
+}
