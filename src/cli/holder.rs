@@ -89,7 +89,11 @@ pub fn report_waiting() -> impl Fn(&Resource, &Waiting) + Send + Sync + 'static 
             Waiting::Paused { ends_in } => (Reported::Pause, describe_pause(*ends_in)),
             Waiting::WithoutPlace { holder } => (
                 Reported::NoPlace(name.clone(), holder.fencing_token),
-                format!("waiting for {name}, without a place in line; {}", describe(holder)),
+                format!(
+                    "waiting for {name}, without a place in line; {}{}",
+                    describe(holder),
+                    own_holder(holder)
+                ),
             ),
             Waiting::InLine { ahead, holder } => {
                 let place = match *ahead {

@@ -1,5 +1,7 @@
 //! `kapu lock`: runs a command while it holds one or several locks.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -43,7 +45,7 @@ pub struct LockArgs {
     #[arg(long, value_name = "TIME", value_parser = duration::parse, allow_hyphen_values = true)]
     at_most: Option<Duration>,
     /// Print nothing if others have the lock, and only exit with 75; and no advice. For cron, which sends a mail for
-    /// each output
+    /// each output. The pause after a recovery or a restore is still reported
     #[arg(long)]
     quiet: bool,
     #[command(flatten)]
@@ -115,17 +117,12 @@ pub async fn run(args: LockArgs, client: &Client) -> Result<Exit, Failure> {
     }
     let mut signals = Signals::catch()?;
     let owner = client.new_owner();
+    let is_paused = Arc::new(AtomicBool::new(false));
     let options = |lock: LockBuilder| {
         let lock = lock.ttl(args.ttl).wait(args.wait()).owner(owner.clone());
         let lock = lock.permits(args.sharing.permits().0).info(args.work.info());
         let lock = lock.lock_delay(args.work.lock_delay);
-        let (report, is_quiet) = (report_waiting(), args.quiet);
-        lock.on_waiting(move |name, waiting| {
-            // During a pause, the command runs on no machine. Somebody must hear of that.
-            if !is_quiet || matches!(waiting, Waiting::Paused { .. }) {
-                report(name, waiting);
-            }
-        })
+        lock.on_waiting(report(args.quiet, Arc::clone(&is_paused)))
     };
     let acquire = client
         .lock_all(args.names.iter().map(Resource::to_string))
@@ -144,6 +141,7 @@ pub async fn run(args: LockArgs, client: &Client) -> Result<Exit, Failure> {
             };
             return work::run(&args.work.command, guards, &mut signals, times).await;
         }
+        Ok(None) if is_paused.load(Ordering::Relaxed) => paused(&args),
         Ok(None) if args.quiet => return Ok(Exit::Busy),
         Ok(None) => not_free(&args, client).await,
         Err(error @ ClientError::Unknown { .. }) => return Err(unknown_result(&args, &owner, error)),
@@ -151,6 +149,27 @@ pub async fn run(args: LockArgs, client: &Client) -> Result<Exit, Failure> {
     };
     warning_about_lost_attempt(client, &owner).iter().for_each(note);
     Err(failure)
+}
+
+/// Prints what the command waits for, and keeps in `is_paused` whether that is the pause of the cluster.
+fn report(is_quiet: bool, is_paused: Arc<AtomicBool>) -> impl Fn(&Resource, &Waiting) + Send + Sync + 'static {
+    let print = report_waiting();
+    move |name, waiting| {
+        let is_pause = matches!(waiting, Waiting::Paused { .. });
+        is_paused.store(is_pause, Ordering::Relaxed);
+        // During the pause no machine runs the command, so cron must send a mail.
+        if is_pause || !is_quiet {
+            print(name, waiting);
+        }
+    }
+}
+
+fn paused(args: &LockArgs) -> Failure {
+    let names = args.names();
+    Failure::new(
+        Exit::Busy,
+        format_args!("cannot get {names} during the pause; try again after it, or give a longer --wait"),
+    )
 }
 
 fn unknown_result(args: &LockArgs, owner: &Owner, error: ClientError) -> Failure {
@@ -183,7 +202,7 @@ async fn not_free(args: &LockArgs, client: &Client) -> Failure {
         .flatten()
         .collect();
     let reason = match holders.is_empty() {
-        true => "nobody holds it now".to_owned(),
+        true => "it has just become free; try again".to_owned(),
         false => holders.join("; "),
     };
     let within = match args.wait() {

@@ -9,15 +9,14 @@ use std::time::Duration;
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::holder::{
-    describe, describe_process, free, unknown_if_attempt_lost, warning_about_lost_attempt, withdraw,
+    describe, describe_process, free, report_waiting, unknown_if_attempt_lost, warning_about_lost_attempt, withdraw,
 };
 use crate::cli::lock::SharingArgs;
 use crate::cli::output::{Output, note};
 use crate::cli::signals::Signals;
-use crate::client::{Client, ClientError, Earlier};
+use crate::client::{Client, ClientError, Earlier, Waiting};
 use crate::clock::millis;
 use crate::lock::{Acquire, Command, HoldId, Outcome, Query, Request};
-use crate::status::describe_pause;
 use crate::types::{AcquisitionId, FencingToken, Info, InvalidInput, LeaseId, Owner, Resource};
 use answer::Answer;
 
@@ -215,7 +214,7 @@ async fn wait_in_line(
 ) -> Result<Outcome, ClientError> {
     let clock = &client.env().clock;
     let deadline = clock.now_with_suspend().saturating_add(wait);
-    let mut last = None;
+    let (report, mut last) = (report_waiting(), None);
     loop {
         let left = deadline.saturating_sub(clock.now_with_suspend());
         if left.is_zero()
@@ -224,14 +223,14 @@ async fn wait_in_line(
             return leave_line(client, waiting, outcome, &earlier).await;
         }
         let outcome = client.request_in_line(&waiting, left, &mut earlier).await;
-        if let Ok(Outcome::Paused { ends_in_ms }) = outcome
-            && !matches!(last, Some(Ok(Outcome::Paused { .. })))
-        {
-            note(describe_pause(Duration::from_millis(ends_in_ms)));
-        }
         match &outcome {
             Ok(Outcome::Waiting { .. }) => {}
-            Ok(Outcome::Busy(_) | Outcome::Paused { .. }) => clock.sleep(BUSY_PAUSE.min(left)).await,
+            Ok(refusal @ (Outcome::Busy(_) | Outcome::Paused { .. })) => {
+                if let Some(reason) = Waiting::of(refusal, !left.is_zero()) {
+                    report(&waiting.resource, &reason);
+                }
+                clock.sleep(BUSY_PAUSE.min(left)).await;
+            }
             Ok(outcome) if has_ended_unconfirmed(&waiting, outcome) => {}
             Err(error) => {
                 let pause = match error {

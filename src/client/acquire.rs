@@ -175,8 +175,9 @@ impl LockBuilder {
         self
     }
 
-    /// Calls `report` with the name of the lock at least every few seconds while the acquisition waits, first after
-    /// less than a second.
+    /// Calls `report` with the name of the lock, and the reason why it is not granted yet. The first call comes within
+    /// a second. Later calls come every few seconds, or several times a second without a place in line.
+    /// [`Waiting::Paused`] is also reported without a wait.
     pub fn on_waiting(mut self, report: impl Fn(&Resource, &Waiting) + Send + Sync + 'static) -> Self {
         self.on_waiting = Some(Arc::new(report));
         self
@@ -366,6 +367,7 @@ impl Acquisition {
                     return Ok(Some(self.hold(fencing_token, slot, lease).await));
                 }
                 Outcome::Waiting { .. } if left.is_zero() => return Ok(None),
+                // The node has done the waiting, so the next request needs no pause.
                 Outcome::Waiting { .. } => {}
                 // `LockDoesNotExist` and `InvalidOwner` come from `confirm`: the hold ended before the extend.
                 Outcome::Busy(_) | Outcome::Paused { .. } | Outcome::LockDoesNotExist | Outcome::InvalidOwner => {

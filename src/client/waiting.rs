@@ -1,4 +1,4 @@
-//! What a program is told while it waits for a lock.
+//! The reasons why an acquisition waits, for `on_waiting`.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ pub enum Waiting {
         /// The current holder, or one of them.
         holder: Holder,
     },
-    /// Others have it, and the acquisition has no place in the line. It has lost its place, or there are no lines
-    /// during the pause after a recovery or a restore.
+    /// The lock is held, and the acquisition has no place in line: its place has ended, or the cluster is in the pause
+    /// after a recovery or a restore.
     WithoutPlace {
         /// The current holder, or one of them.
         holder: Holder,
@@ -34,7 +34,7 @@ pub enum Waiting {
 
 impl Waiting {
     /// What to report after `outcome`. `has_time_left` is false for the last attempt.
-    pub(super) fn of(outcome: &Outcome, has_time_left: bool) -> Option<Self> {
+    pub(crate) fn of(outcome: &Outcome, has_time_left: bool) -> Option<Self> {
         match outcome.clone() {
             Outcome::Waiting { ahead, holder } if has_time_left => Some(Self::InLine { ahead, holder }),
             Outcome::Busy(holder) if has_time_left => Some(Self::WithoutPlace { holder }),

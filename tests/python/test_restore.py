@@ -189,12 +189,14 @@ def test_commands_that_want_a_lock_report_the_pause(tmp_path):
         cluster.heal()
         node.holder("a")
         pause, free_lock = "no locks are granted for another", ["b", "--endpoints", node.address]
-        assert kapu("lock", *free_lock, "--wait=1s", "--", "true", code=75).count(pause) == 1
+        said = kapu("lock", *free_lock, "--wait=1s", "--", "true", code=75)
+        assert said.count(pause) == 1 and "cannot get b during the pause" in said
         assert pause in kapu("lock", *free_lock, "--quiet", "--at-least=1m", "--", "true", code=75)
         assert kapu("try-lock", *free_lock, "--wait=1s", code=1).count(pause) == 1
         held_lock = ["a", "--endpoints", node.address]
-        said = kapu("lock", *held_lock, "--wait=1s", "--", "true", code=75)
-        assert said.count("waiting for a, without a place in line; it is held by x") == 1
+        no_place = "waiting for a, without a place in line; it is held by x"
+        assert kapu("lock", *held_lock, "--wait=1s", "--", "true", code=75).count(no_place) == 1
+        assert kapu("try-lock", *held_lock, "--wait=1s", code=1).count(no_place) == 1
 
 
 def test_the_command_watch_tells_a_script_of_the_gap(tmp_path, threads):

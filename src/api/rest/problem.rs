@@ -1,5 +1,7 @@
 //! The errors of the REST API, as in RFC 9457.
 
+use std::time::Duration;
+
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
@@ -12,6 +14,7 @@ use super::queries::Holder;
 use crate::client::ClientError;
 use crate::error::{AdminError, Denied, RequestError};
 use crate::lock::Outcome;
+use crate::status::describe_pause;
 use crate::types::InvalidInput;
 
 const MEDIA_TYPE: &str = "application/problem+json";
@@ -192,7 +195,8 @@ impl From<Outcome> for Problem {
             Outcome::Paused { ends_in_ms } => Self::new(
                 Kind::Unavailable,
                 format!(
-                    "the cluster was recovered or restored, and grants no locks for {ends_in_ms} ms; holders can extend theirs with fencing_token or acquisition"
+                    "{}; holders can extend theirs with fencing_token or acquisition",
+                    describe_pause(Duration::from_millis(ends_in_ms))
                 ),
             ),
             Outcome::LockDoesNotExist => Self::new(

@@ -44,6 +44,7 @@ use super::{Proxy, stopped};
 use crate::client::{ClientError, List};
 use crate::limits;
 use crate::lock::{Acquire, Command, ListRange, Listed, Outcome, Request};
+use crate::status::describe_pause;
 use crate::types::{AcquisitionId, FencingToken, Info, LeaseId, Owner, PartitionId, Resource, check_ttl};
 use records::{LeaseState, decode_link};
 
@@ -372,9 +373,7 @@ fn granted(outcome: &Outcome) -> Result<Option<(FencingToken, u64)>, ClientError
             ..
         } => Ok(Some((*fencing_token, *expires_in_ms))),
         Outcome::Busy(_) | Outcome::LockDoesNotExist => Ok(None),
-        Outcome::Paused { ends_in_ms } => Err(ClientError::NotNow(format!(
-            "the cluster was recovered or restored, and grants nothing for {ends_in_ms} ms"
-        ))),
+        Outcome::Paused { ends_in_ms } => Err(ClientError::NotNow(describe_pause(Duration::from_millis(*ends_in_ms)))),
         outcome => Err(ClientError::unexpected(outcome)),
     }
 }
