@@ -8,12 +8,12 @@ use std::time::{Duration, UNIX_EPOCH};
 
 const YEAR_9999_END_MS: u64 = 253_402_300_799_999;
 
-/// Shows milliseconds since the Unix epoch to the second.
+/// Formats milliseconds since the Unix epoch, to the second: `2026-11-26T10:00:00Z`.
 pub fn date(wall_ms: u64) -> impl Display {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + since_epoch(wall_ms))
 }
 
-/// Shows them to the millisecond.
+/// Formats milliseconds since the Unix epoch: `2026-11-26T10:00:00.123Z`.
 pub fn precise_date(wall_ms: u64) -> impl Display {
     humantime::format_rfc3339_millis(UNIX_EPOCH + since_epoch(wall_ms))
 }

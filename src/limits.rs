@@ -108,7 +108,7 @@ pub const ID_RANGES_MAX: usize = 1024;
 /// clocks of all other nodes.
 pub const HLC_AHEAD_MS_MAX: u64 = 1000;
 /// If the time of a partition is more than this ahead of a wall clock, in milliseconds, `kapu status` and the audit log
-/// say so, and a recovery needs `--first-token`. That time never goes back. A restore uses this for the backup's date.
+/// say so; it never goes back. A recovery then needs `--first-token`, as does the restore of a backup with such a date.
 pub const PARTITION_TIME_AHEAD_MS_MAX: u64 = 60 * 1000;
 /// The maximum number of partitions in a cluster.
 pub const PARTITIONS_MAX: u32 = 16 * 1024;

@@ -75,8 +75,8 @@ pub enum ClientError {
     /// Definite: the owner is the name of a session that does not exist in the partition of the lock. Only REST and the
     /// command line return this.
     #[error(
-        "the owner {0} is the name of a session, but the partition of this lock has no such session; open it first, or choose an owner that does not \
-         begin with {SESSION_PREFIX}"
+        "the owner {0} is the name of a session, but the partition of this lock has no such session; it has ended, or was never opened. \
+         Open one, or choose an owner that does not begin with {SESSION_PREFIX}"
     )]
     NoSession(Owner),
     /// Definite: a session cannot own a guard. The guard could not renew the lock, or notice the end of the session.

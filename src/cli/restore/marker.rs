@@ -64,6 +64,7 @@ impl<'a> Marker<'a> {
             refuse_unfinished_restore(data_dir)?;
         }
         check_empty(data_dir)?;
+        // The files of a failed restore are gone. Old data that is put back later must not be taken for them.
         file.set_len(0).map_err(cannot_write)?;
         Ok(Self { data_dir, file })
     }
@@ -89,7 +90,10 @@ pub fn refuse_unfinished_restore(data_dir: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     let advice = match has_written(&path) {
-        true => format!("it has failed. {START_OVER}. If you no longer want to restore, move that file out, too"),
+        true => format!(
+            "it has failed. {START_OVER}. If you no longer want to restore, also delete {}",
+            path.display()
+        ),
         false => format!(
             "repeat it. If you no longer want to restore, delete only the file {}",
             path.display()
