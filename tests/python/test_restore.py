@@ -176,7 +176,7 @@ def test_during_the_pause_an_extension_needs_its_token(tmp_path):
         reply = node.send_once("POST", "/v1/extend", json={"resource": "a", "owner": "x", "ttl_ms": LONG_MS})
         assert reply.status_code == 503 and "with fencing_token" in reply.text
         reply = node.post("/v1/lock", resource="a", owner="x", ttl_ms=LONG_MS)
-        assert reply.status_code == 423 and "prolong that hold with /v1/extend" in reply.text
+        assert reply.status_code == 423 and "only if you have never released or lost that lock" in reply.text
         reply = node.post("/v1/locks/try-extend", resource="a", owner="eA==", expiresMs=LONG_MS, durability=1)
         assert reply.json()["type"] == 103  # InvalidOwner
 
