@@ -45,7 +45,7 @@ pub struct LockArgs {
     #[arg(long, value_name = "TIME", value_parser = duration::parse, allow_hyphen_values = true)]
     at_most: Option<Duration>,
     /// Print nothing if others have the lock, and only exit with 75; and no advice. For cron, which sends a mail for
-    /// each output. The pause after a recovery or a restore is still reported
+    /// each output. If the lock is free, the pause after a recovery or a restore is still reported
     #[arg(long)]
     quiet: bool,
     #[command(flatten)]
@@ -141,9 +141,8 @@ pub async fn run(args: LockArgs, client: &Client) -> Result<Exit, Failure> {
             };
             return work::run(&args.work.command, guards, &mut signals, times).await;
         }
-        Ok(None) if is_paused.load(Ordering::Relaxed) => paused(&args),
         Ok(None) if args.quiet => return Ok(Exit::Busy),
-        Ok(None) => not_free(&args, client).await,
+        Ok(None) => not_free(&args, client, is_paused.load(Ordering::Relaxed)).await,
         Err(error @ ClientError::Unknown { .. }) => return Err(unknown_result(&args, &owner, error)),
         Err(error) => error.into(),
     };
@@ -164,14 +163,6 @@ fn report(is_quiet: bool, is_paused: Arc<AtomicBool>) -> impl Fn(&Resource, &Wai
     }
 }
 
-fn paused(args: &LockArgs) -> Failure {
-    let names = args.names();
-    Failure::new(
-        Exit::Busy,
-        format_args!("cannot get {names} during the pause; try again after it, or give a longer --wait"),
-    )
-}
-
 fn unknown_result(args: &LockArgs, owner: &Owner, error: ClientError) -> Failure {
     let (names, time) = (args.names(), args.ttl.saturating_add(args.work.lock_delay));
     Failure {
@@ -183,7 +174,7 @@ fn unknown_result(args: &LockArgs, owner: &Owner, error: ClientError) -> Failure
     }
 }
 
-async fn not_free(args: &LockArgs, client: &Client) -> Failure {
+async fn not_free(args: &LockArgs, client: &Client, is_paused: bool) -> Failure {
     let client = client.with_timeout(WITHDRAW_MAX);
     let get = async |name: &Resource| {
         let holder = match client.holder_and_count(name).await.transpose()? {
@@ -202,6 +193,7 @@ async fn not_free(args: &LockArgs, client: &Client) -> Failure {
         .flatten()
         .collect();
     let reason = match holders.is_empty() {
+        true if is_paused => "the cluster pauses; try again after that, or give a longer --wait".to_owned(),
         true => "it has just become free; try again".to_owned(),
         false => holders.join("; "),
     };

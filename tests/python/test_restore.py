@@ -190,7 +190,7 @@ def test_commands_that_want_a_lock_report_the_pause(tmp_path):
         node.holder("a")
         pause, free_lock = "no locks are granted for another", ["b", "--endpoints", node.address]
         said = kapu("lock", *free_lock, "--wait=1s", "--", "true", code=75)
-        assert said.count(pause) == 1 and "cannot get b during the pause" in said
+        assert said.count(pause) == 1 and "within 1s: the cluster pauses" in said
         assert pause in kapu("lock", *free_lock, "--quiet", "--at-least=1m", "--", "true", code=75)
         assert kapu("try-lock", *free_lock, "--wait=1s", code=1).count(pause) == 1
         held_lock = ["a", "--endpoints", node.address]
