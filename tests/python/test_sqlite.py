@@ -47,18 +47,20 @@ def test_a_node_does_not_start_while_a_reader_blocks_its_checkpoint(node, reader
     assert node.holder(name)["owner"] == "a"
 
 
-def test_a_link_to_the_database_is_refused(node, tmp_path, name):
+@pytest.mark.parametrize("link", ["blobs.sqlite", "blobs.sqlite-wal"])
+def test_a_link_to_the_database_is_refused(node, tmp_path, name, link):
     """Symptom: SQLite kept its WAL beside the target, and kapu checked another file."""
     assert node.post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS).ok
     node.kill()
     files = ["blobs.sqlite", "blobs.sqlite-wal"]
     for file in files:
         os.rename(tmp_path / "1" / file, tmp_path / file)
-    (tmp_path / "1/blobs.sqlite").symlink_to(tmp_path / "blobs.sqlite")
+    (tmp_path / "1" / link).symlink_to(tmp_path / link)
     node.start()
     assert node.process.wait(TIMEOUT) == 78
-    node.logs("blobs.sqlite is a symbolic link")
+    node.logs(f"{link} is a symbolic link")
     node.kill()
+    assert [file for file in files if (tmp_path / "1" / file).exists()] == [link]
     for file in files:
         os.rename(tmp_path / file, tmp_path / "1" / file)
     node.start()

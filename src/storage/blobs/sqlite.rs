@@ -71,14 +71,6 @@ impl SqliteBlobs {
             return Err(StorageError::Io { file, reason });
         };
         let path = directory.join(name);
-        // SQLite would keep its WAL beside the target, where no check of kapu looks.
-        if path.is_symlink() {
-            let reason = format!(
-                "is a symbolic link. Replace the link with its target, and also move the target's {WAL_FILE} into the data \
-                 directory. To use another disk, move the whole data directory"
-            );
-            return Err(StorageError::Mismatch { file, reason });
-        }
         let has_wal = NamedFile::open(disk, WAL_FILE)?.len()? > 0;
         // SQLite would create a new database with a new WAL. That WAL would damage the right file when it is put back.
         let is_missing = |error: std::io::Error| error.kind() == std::io::ErrorKind::NotFound;

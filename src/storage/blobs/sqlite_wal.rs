@@ -6,6 +6,7 @@
 
 use std::ops::Range;
 
+use crate::config::LogEngine;
 use crate::env::Disk;
 use crate::storage::StorageError;
 use crate::storage::named_file::NamedFile;
@@ -34,8 +35,28 @@ const FRAME_CHECKSUM: Range<usize> = 16..24;
 
 /// Checks that `SQLite` will drop no commit that was complete. Only the receipt can show that for the last one.
 pub(super) fn check(disk: &dyn Disk) -> Result<(), StorageError> {
+    refuse_links(disk)?;
     let file = NamedFile::open(disk, WAL_FILE)?;
     find_damage(&file)?.map_or(Ok(()), |reason| Err(file.corrupt(reason).of_last_commits()))
+}
+
+/// `SQLite` keeps the WAL beside the target of a linked database, where no check looks. It cannot open a linked WAL.
+fn refuse_links(disk: &dyn Disk) -> Result<(), StorageError> {
+    let database = LogEngine::Sqlite.file();
+    let is_link = |name: &&str| {
+        disk.directory()
+            .is_some_and(|directory| directory.join(name).is_symlink())
+    };
+    let Some(name) = [database, WAL_FILE].into_iter().find(is_link) else {
+        return Ok(());
+    };
+    Err(StorageError::Mismatch {
+        file: format!("{}/{name}", disk.location()),
+        reason: format!(
+            "is a symbolic link. Move the real files {database} and {WAL_FILE} into the data directory. To use another \
+             disk, move the whole directory"
+        ),
+    })
 }
 
 /// Reads the file in parts: another program that has read the database may have let it grow to any size.
