@@ -381,13 +381,14 @@ fn a_call_goes_on_after_its_node_was_frozen() {
 /// Symptom: after an outage of half a minute, the session got a lock that no caller knew of.
 #[test]
 fn a_failed_call_of_a_session_gives_up_its_place() {
-    for outage in [15_000, 300_000] {
+    // After a long outage, the pause between two attempts is a minute.
+    for (outage, time_to_leave) in [(15_000, 60_000), (300_000, 75_000)] {
         let (mut executor, cluster, mut result) = waiting_call(SESSION);
         cluster.lock().faults.request_lost = 100;
         executor.run_for(ms(outage));
         result.try_recv().unwrap().unwrap_err();
         cluster.lock().faults.request_lost = 0;
-        executor.run_for(ms(75_000));
+        executor.run_for(ms(time_to_leave));
         cluster.force_unlock("a");
         assert_eq!(cluster.holder("a"), None, "after an outage of {outage} ms");
     }
