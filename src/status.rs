@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::millis;
 use crate::hlc::Hlc;
 use crate::raft::{FollowerStatus, Membership, Role};
 use crate::types::{ClusterId, FeatureLevel, Index, NodeId, PartitionId, Term};
@@ -138,21 +137,17 @@ impl NodeStatus {
         self.partitions.iter().map(|replica| replica.state_bytes).sum()
     }
 
-    /// For how many seconds some partition of this node still grants nothing.
+    /// For how many milliseconds some partition of this node still grants nothing.
     #[must_use]
-    pub fn pause_seconds(&self) -> u64 {
-        self.partitions
-            .iter()
-            .map(|replica| replica.pause_ms.div_ceil(1000))
-            .max()
-            .unwrap_or_default()
+    pub fn pause_ms(&self) -> u64 {
+        let pauses = self.partitions.iter().map(|replica| replica.pause_ms);
+        pauses.max().unwrap_or_default()
     }
 
     /// The same as a text for users, if there is a pause.
     #[must_use]
     pub fn pause_warning(&self) -> Option<String> {
-        let left = Duration::from_secs(self.pause_seconds());
-        (!left.is_zero()).then(|| describe_pause(left))
+        Some(self.pause_ms()).filter(|ms| *ms > 0).map(describe_pause)
     }
 
     /// All replicas of this node, with that of the system partition last.
@@ -278,7 +273,7 @@ impl PartitionStatus {
 }
 
 /// What users are told during the pause after a recovery or a restore. The time is rounded up to seconds.
-pub(crate) fn describe_pause(left: Duration) -> String {
-    let left = humantime::format_duration(Duration::from_secs(millis(left).div_ceil(1000)));
+pub(crate) fn describe_pause(left_ms: u64) -> String {
+    let left = humantime::format_duration(Duration::from_secs(left_ms.div_ceil(1000)));
     format!("no locks are granted for another {left}, because the cluster was recovered or restored")
 }

@@ -9,7 +9,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{note, printable};
 use crate::cli::signals::Stop;
 use crate::client::{Client, ClientError, Waiting};
-use crate::clock::{Clock as _, SystemClock};
+use crate::clock::{Clock as _, SystemClock, millis};
 use crate::limits;
 use crate::lock::{Command, HoldId, Holder, Request};
 use crate::status::describe_pause;
@@ -86,7 +86,7 @@ pub fn report_waiting() -> impl Fn(&Resource, &Waiting) + Send + Sync + 'static 
                 let message = Failure::from(error.clone()).message;
                 (Reported::Reason(message.clone()), format!("trying again: {message}"))
             }
-            Waiting::Paused { ends_in } => (Reported::Pause, describe_pause(*ends_in)),
+            Waiting::Paused { ends_in } => (Reported::Pause, describe_pause(millis(*ends_in))),
             Waiting::WithoutPlace { holder } => (
                 Reported::NoPlace(name.clone(), holder.fencing_token),
                 format!(

@@ -45,7 +45,7 @@ pub struct LockArgs {
     #[arg(long, value_name = "TIME", value_parser = duration::parse, allow_hyphen_values = true)]
     at_most: Option<Duration>,
     /// Print nothing if others have the lock, and only exit with 75; and no advice. For cron, which sends a mail for
-    /// each output. If the lock is free, the pause after a recovery or a restore is still reported
+    /// each output. The pause after a recovery or a restore is still reported
     #[arg(long)]
     quiet: bool,
     #[command(flatten)]
@@ -195,6 +195,7 @@ async fn not_free(args: &LockArgs, client: &Client, is_paused: bool) -> Failure 
     let reason = match holders.is_empty() {
         true if is_paused => "the cluster pauses; try again after that, or give a longer --wait".to_owned(),
         true => "it has just become free; try again".to_owned(),
+        false if is_paused => format!("the cluster pauses, and {}", holders.join("; ")),
         false => holders.join("; "),
     };
     let within = match args.wait() {

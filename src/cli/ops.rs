@@ -24,6 +24,8 @@ use answer::Answer;
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
 /// The longest pause after a refusal at a limit. The library tries again after the same errors, in `Acquisition::run`.
 const FULL_PAUSE_MAX: Duration = Duration::from_secs(1);
+const EXTEND_IN_PAUSE: &str = "during the pause after a recovery or a restore, a holder must use `kapu extend`, and \
+    give --token with the token of its own grant. Never extend a lock that you have released or lost";
 
 /// Arguments of `kapu try-lock`.
 #[derive(Debug, clap::Args)]
@@ -166,6 +168,9 @@ pub async fn try_lock(args: TryLockArgs, client: &Client, output: Output) -> Res
     let outcome = answer?;
     if outcome == Outcome::LockDoesNotExist && owner.session().is_some() {
         return Err(ClientError::NoSession(owner).into());
+    }
+    if matches!(outcome, Outcome::Paused { .. }) && !is_new {
+        note(EXTEND_IN_PAUSE);
     }
     let result = report(&args.name, Some(&owner), outcome, output);
     if is_new && (result.is_err() || has_ended_before_extend) {
@@ -326,7 +331,7 @@ pub async fn extend(args: ExtendArgs, client: &Client, output: Output) -> Result
     };
     let outcome = client.request(Request::Command(command)).await?;
     if matches!(outcome, Outcome::Paused { .. }) {
-        note("the lease was not extended. During the pause after a recovery or a restore, give --token");
+        note(format_args!("the lease was not extended: {EXTEND_IN_PAUSE}"));
     }
     report(&args.name, Some(&args.owner), outcome, output)
 }

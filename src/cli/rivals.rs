@@ -210,7 +210,7 @@ async fn search(
     let mut search = Search::new(addresses, own_addresses(node.config()));
     let start_ends = clock.now() + if is_start { START_PERIOD } else { Duration::ZERO };
     let is_alone = || node.map().nodes.len() <= 1;
-    let is_paused = || node.status().pause_seconds() > 0;
+    let is_paused = || node.status().pause_ms() > 0;
     let may_end = || !is_alone() && !is_paused();
     let run = async |probe: Probe| (find(&probe).await, probe);
     let mut probes = FuturesUnordered::new();

@@ -15,8 +15,7 @@ pub enum Waiting {
         /// The current holder, or one of them.
         holder: Holder,
     },
-    /// The lock is held, and the acquisition has no place in line: its place has ended, or the cluster is in the pause
-    /// after a recovery or a restore.
+    /// The lock is held, and the acquisition has no place in line, for example because its place has ended.
     WithoutPlace {
         /// The current holder, or one of them.
         holder: Holder,
@@ -24,8 +23,8 @@ pub enum Waiting {
     /// The last request failed, and is repeated: the cluster does not reply at the moment, or a limit is reached
     /// ([`ClientError::Full`]).
     Retrying(ClientError),
-    /// The lock is free, but the cluster pauses after a recovery or a restore. This is reported even without a wait,
-    /// because the error is only [`ClientError::Busy`].
+    /// The cluster pauses after a recovery or a restore. This is reported even without a wait, because the error is
+    /// only [`ClientError::Busy`].
     Paused {
         /// The rest of the pause.
         ends_in: Duration,

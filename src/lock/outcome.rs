@@ -37,7 +37,8 @@ pub enum Outcome {
     /// Others hold the lock, or wait for it. Another acquisition of the same owner counts as another owner.
     Busy(Holder),
     /// The cluster grants no locks at the moment, because it was recovered from a node that may not know all holds.
-    /// During this pause, `Extend` must name a token or an acquisition.
+    /// `Lock` gets this outcome also for a lock that others hold. During this pause, `Extend` must name a token or an
+    /// acquisition.
     Paused {
         /// When it grants locks again, in milliseconds of log time.
         ends_in_ms: u64,

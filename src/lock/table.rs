@@ -163,7 +163,7 @@ impl Table {
     /// lock has no room for it. `now` may be ahead of the log.
     #[must_use]
     pub fn refusal(&self, now: LogTime, wanted: &Acquire) -> Option<Outcome> {
-        if wanted.owner.session().is_some() {
+        if wanted.owner.session().is_some() || self.is_paused() {
             return None;
         }
         let now = self.now.max(now);
@@ -272,7 +272,7 @@ impl Table {
     /// `None` if the request waits in the line.
     fn lock_or_wait(&mut self, ticket: Ticket, wanted: &Acquire) -> Option<Outcome> {
         match self.lock(wanted) {
-            Outcome::Busy(_) if wanted.waits && !self.is_paused() && !self.has_hold(wanted) => {
+            Outcome::Busy(_) if wanted.waits && !self.has_hold(wanted) => {
                 self.wait(ticket, wanted);
                 None
             }
@@ -315,9 +315,12 @@ impl Table {
                 slot,
             };
         }
+        // Also for a held lock: its hold may have ended in the old cluster, so `Busy` could name a wrong holder.
+        if self.is_paused() {
+            return self.paused();
+        }
         match self.room(holds, wanted) {
             None => Outcome::Busy(self.holder(resource, self.now).expect("only a held lock has no room")),
-            Some(_) if self.is_paused() => self.paused(),
             Some(slot) => {
                 let hold = Hold {
                     slot,

@@ -607,6 +607,15 @@ def test_a_session_of_another_partition_is_refused_with_the_right_partition(foll
     assert advice in kapu("try-lock", name, "--owner", session, "--endpoints", follower.address, code=2)
 
 
+def test_a_wait_without_a_place_in_line_is_reported_once(follower, name, partition):
+    """A session does not wait in line for a lock that it shares."""
+    session = f".session/{partition}/{name}"
+    success(lock(follower, session, "a"))
+    success(lock(follower, name, session, permits=2))
+    said = kapu("try-lock", name, "--owner", session, "--wait=1s", "--endpoints", follower.address, code=1)
+    assert said.count(f"without a place in line; it is held by {session}") == 1
+
+
 def test_extend_explains_that_a_session_renews_its_locks(follower, name, partition):
     """Symptom: the reply was 409 and said that the lock was lost, while the session held it."""
     session = f".session/{partition}/{name}"

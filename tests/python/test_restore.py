@@ -174,9 +174,12 @@ def test_during_the_pause_an_extension_needs_its_token(tmp_path):
         assert "give --token" in kapu(*extend, code=1)
         assert "extended" in kapu(*extend, f"--token={token}")
         reply = node.send_once("POST", "/v1/extend", json={"resource": "a", "owner": "x", "ttl_ms": LONG_MS})
-        assert reply.status_code == 503 and "with fencing_token" in reply.text
-        reply = node.post("/v1/lock", resource="a", owner="x", ttl_ms=LONG_MS)
-        assert reply.status_code == 423 and "only if you have never released or lost that lock" in reply.text
+        assert reply.status_code == 503 and "with the fencing_token" in reply.text
+        reply = node.send_once("POST", "/v1/lock", json={"resource": "a", "owner": "x", "ttl_ms": LONG_MS})
+        assert (reply.status_code, reply.json()["type"]) == (503, "urn:kapu:paused")
+        assert "holder" not in reply.json(), "an owner that has lost the lock must not learn a token to extend"
+        assert 0 < node.status()["pause_ms"] <= 3_600_000
+        assert "give --token" in kapu("try-lock", "a", "--owner=x", "--endpoints", node.address, code=1)
         reply = node.post("/v1/locks/try-extend", resource="a", owner="eA==", expiresMs=LONG_MS, durability=1)
         assert reply.json()["type"] == 103  # InvalidOwner
 
@@ -188,15 +191,13 @@ def test_commands_that_want_a_lock_report_the_pause(tmp_path):
         kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "1")
         cluster.heal()
         node.holder("a")
-        pause, free_lock = "no locks are granted for another", ["b", "--endpoints", node.address]
-        said = kapu("lock", *free_lock, "--wait=1s", "--", "true", code=75)
-        assert said.count(pause) == 1 and "within 1s: the cluster pauses" in said
-        assert pause in kapu("lock", *free_lock, "--quiet", "--at-least=1m", "--", "true", code=75)
-        assert kapu("try-lock", *free_lock, "--wait=1s", code=1).count(pause) == 1
-        held_lock = ["a", "--endpoints", node.address]
-        no_place = "waiting for a, without a place in line; it is held by x"
-        assert kapu("lock", *held_lock, "--wait=1s", "--", "true", code=75).count(no_place) == 1
-        assert kapu("try-lock", *held_lock, "--wait=1s", code=1).count(no_place) == 1
+        pause = "no locks are granted for another"
+        for name, reason in ("a", "the cluster pauses, and it is held by x"), ("free", "the cluster pauses;"):
+            lock = [name, "--endpoints", node.address]
+            said = kapu("lock", *lock, "--wait=1s", "--", "true", code=75)
+            assert said.count(pause) == 1 and f"within 1s: {reason}" in said
+            assert pause in kapu("lock", *lock, "--quiet", "--at-least=1m", "--", "true", code=75)
+            assert kapu("try-lock", *lock, "--wait=1s", code=1).count(pause) == 1
 
 
 def test_the_command_watch_tells_a_script_of_the_gap(tmp_path, threads):

@@ -145,7 +145,7 @@ impl Exporter {
         out.register(
             "kapu_pause_remaining_seconds",
             "Time until locks are granted again, after a recovery or a restore",
-            gauge(status.pause_seconds()),
+            gauge(status.pause_ms().div_ceil(1000)),
         );
         out.register(
             "kapu_led_partitions",

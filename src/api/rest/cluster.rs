@@ -17,6 +17,8 @@ pub struct Status {
     node: u64,
     /// Why this node is not ready, if it is not.
     not_ready: Option<String>,
+    /// For how long the cluster still grants no locks, after a recovery or a restore. Usually zero.
+    pause_ms: u64,
     nodes: Vec<Member>,
     /// The node that leads each partition, if this node knows it.
     leaders: Vec<Option<u64>>,
@@ -39,6 +41,7 @@ pub async fn status(Extension(entrance): Node) -> Json<Status> {
     };
     Json(Status {
         not_ready: entrance.not_ready(),
+        pause_ms: status.pause_ms(),
         cluster: status.cluster,
         cluster_id: status.cluster_id.known().map(|id| id.to_string()),
         node: status.node_id.0,

@@ -120,9 +120,7 @@ fn busy(holder: Holder, wanted: &Acquire, caller: &Identity) -> Problem {
     let reason = if holder.is_lost {
         ""
     } else if is_own {
-        ". This call has the same owner. To prolong that hold, send its `acquisition` and `permits`; to hold it with fewer permits, unlock first. \
-         A recovery or a restore can bring back a hold that has ended. So during the pause after them, call /v1/extend with the token of \
-         your own grant, and only if you have never released or lost that lock"
+        ". This call has the same owner. To prolong that hold, send its `acquisition` and `permits`; to hold it with fewer permits, unlock first"
     } else if wanted.permits.0 > 1 {
         ". Possible reasons: the lowest `permits` allow no further holder; other calls wait in line; or this owner holds the lock with more permits. See GET /v1/locks"
     } else {

@@ -1,7 +1,5 @@
 //! The errors of the REST API, as in RFC 9457.
 
-use std::time::Duration;
-
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
@@ -33,12 +31,13 @@ pub enum Kind {
     Busy,
     Full,
     Unavailable,
+    Paused,
     Unknown,
 }
 
 /// Each kind with its status, the end of its type, and its title.
 #[rustfmt::skip]
-const KINDS: [(Kind, u16, &str, &str); 13] = [
+const KINDS: [(Kind, u16, &str, &str); 14] = [
     (Kind::InvalidInput, 400, "invalid-input", "The call is invalid"),
     (Kind::Unauthenticated, 401, "unauthenticated", "The client is not known"),
     (Kind::Forbidden, 403, "forbidden", "The call is not allowed"),
@@ -51,6 +50,7 @@ const KINDS: [(Kind, u16, &str, &str); 13] = [
     (Kind::Busy, 423, "busy", "The lock is busy"),
     (Kind::Full, 429, "full", "A limit is reached"),
     (Kind::Unavailable, 503, "unavailable", "The call had no effect; repeat it at any node"),
+    (Kind::Paused, 503, "paused", "The cluster pauses after a recovery or a restore; the call had no effect"),
     (Kind::Unknown, 504, "unknown", "The call may have taken effect; repeat it at any node"),
 ];
 
@@ -193,10 +193,10 @@ impl From<Outcome> for Problem {
                 }
             }
             Outcome::Paused { ends_in_ms } => Self::new(
-                Kind::Unavailable,
+                Kind::Paused,
                 format!(
-                    "{}; holders can extend theirs with fencing_token or acquisition",
-                    describe_pause(Duration::from_millis(ends_in_ms))
+                    "{}. A holder can extend its lock with the fencing_token or the acquisition of its own grant. Never extend a lock that you have released or lost",
+                    describe_pause(ends_in_ms)
                 ),
             ),
             Outcome::LockDoesNotExist => Self::new(

@@ -373,7 +373,7 @@ fn granted(outcome: &Outcome) -> Result<Option<(FencingToken, u64)>, ClientError
             ..
         } => Ok(Some((*fencing_token, *expires_in_ms))),
         Outcome::Busy(_) | Outcome::LockDoesNotExist => Ok(None),
-        Outcome::Paused { ends_in_ms } => Err(ClientError::NotNow(describe_pause(Duration::from_millis(*ends_in_ms)))),
+        Outcome::Paused { ends_in_ms } => Err(ClientError::NotNow(describe_pause(*ends_in_ms))),
         outcome => Err(ClientError::unexpected(outcome)),
     }
 }
