@@ -64,6 +64,22 @@ def test_a_late_waiter_does_not_get_the_lock_after_its_call_has_failed(relayed, 
     assert follower.post("/v1/lock", resource=name, owner="c", ttl_ms=LONG_MS).ok
 
 
+def test_a_late_waiter_of_a_session_does_not_get_the_lock_after_the_reply_busy(relayed, name):
+    """Symptom: the session held the lock until its end, and no caller knew of that."""
+    follower, leader, relay = relayed
+    session = ".session/0/s"
+    for resource in name, session:
+        leader.post("/v1/lock", resource=resource, owner="b", ttl_ms=LONG_MS)
+    relay.marker = LockRequest(resource=name, owner=session.encode(), ttl_ms=15_000).SerializeToString()
+    relay.disconnects = True
+    assert follower.post("/v1/lock", resource=name, owner=session, ttl_ms=LONG_MS, wait_ms=1000).status_code == 423
+    assert relay.marker is None
+    relay.release.set()
+    assert relay.has_reacted.wait(TIMEOUT)
+    leader.post("/v1/unlock", resource=name, owner="b")
+    assert leader.holder(name) is None
+
+
 def test_a_late_unlock_with_a_token_still_frees_the_lock(relayed, name):
     follower, leader, relay = relayed
     token = leader.post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS).json()["fencing_token"]

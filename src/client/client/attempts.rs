@@ -1,6 +1,5 @@
 //! The attempts of one request: each is routed, sent, and repeated after a failure.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::{Answer, Client, lock};
@@ -120,10 +119,10 @@ impl Client {
             &route.endpoint,
             lock(&self.core.router).record_failure(request, route, &error),
         );
-        if matches!(request, Request::Command(Command::Lock(_))) && !error.is_definite() {
-            self.core.has_lost_lock_attempt.store(true, Relaxed);
-        }
         let now = self.now();
+        if matches!(request, Request::Command(Command::Lock(_))) && !error.is_definite() {
+            *lock(&self.core.last_lost_lock_attempt) = Some(now);
+        }
         let is_not_leader = matches!(error, CallError::Request(RequestError::NotLeader(_)));
         if is_not_leader && !redirected && self.core.refresh_timer.is_due_without_leader(now) {
             self.refresh_members(endpoint, false);
@@ -131,12 +130,13 @@ impl Client {
         retry.failed(endpoint.as_str(), error, redirected, now, &mut *lock(&self.core.rng))
     }
 
-    /// Whether any attempt to take a lock got no reply. If it is only delayed, it can get the lock after an unlock.
+    /// When the latest attempt to take a lock ended without a reply. If it is only delayed, it can get the lock after
+    /// an unlock.
     ///
-    /// This covers all locks of the client, and is never reset. So it suits only a process with one acquisition.
-    #[cfg(feature = "cli")]
-    pub(crate) fn has_lost_lock_attempt(&self) -> bool {
-        self.core.has_lost_lock_attempt.load(Relaxed)
+    /// This covers all locks of the client, and is never reset. So it suits only a client with one acquisition.
+    #[cfg(feature = "node")]
+    pub(crate) fn last_lost_lock_attempt(&self) -> Option<Duration> {
+        *lock(&self.core.last_lost_lock_attempt)
     }
 
     /// Replaces the reason of an error if the cluster is not founded yet, or if the count of the nodes that answer

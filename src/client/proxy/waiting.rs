@@ -92,6 +92,10 @@ impl Proxy {
     /// and may hold the lock with a shorter lease. The caller then sends `wanted` again, to get the result and the
     /// whole lease.
     ///
+    /// A lost attempt can still take the lock after this has returned. A session would keep that lock, so for a session
+    /// this waits until such attempts have expired, also after a grant. It cannot release the lock later, as for a
+    /// lease of etcd: the caller may use the same acquisition again.
+    ///
     /// # Errors
     /// [`ClientError`] if a limit is reached, or if the cluster does not reply. `wanted` may hold the lock all the
     /// same. If the node stops, this fails and keeps the place, for a call at another node. A place
@@ -124,16 +128,41 @@ impl Proxy {
             () = self.stop.cancelled() => Err(stopped()),
             // After a stall of this node, `waiting` has a timeout error. So the end of the wait comes first.
             () = self.client.env().clock.sleep(time) => {
-                self.client.request(Request::Command(wanted.leave())).await?;
+                self.leave_line(wanted).await?;
                 Ok(())
             }
             turn = waiting => match turn {
                 Err(error) if !keeps_place(&error) => return Err(error),
+                Ok(_) if is_of_session => self.outlast(self.client.last_lost_lock_attempt()).await.map(drop),
                 turn => turn.map(drop),
             },
         };
         place.forget();
         result
+    }
+
+    /// Ends a wait whose time is over.
+    async fn leave_line(&self, wanted: &Acquire) -> Result<(), ClientError> {
+        let (client, leave) = (&self.client, Request::Command(wanted.leave()));
+        let lost_at = match client.perform(&leave, client.timeout()).await?.in_doubt {
+            // The last attempt was cancelled, and may be in the same broken connection.
+            true => Some(client.now()),
+            false => client.last_lost_lock_attempt(),
+        };
+        if wanted.owner.session().is_some() && self.outlast(lost_at).await? {
+            client.request(leave).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until an attempt that was lost at this time cannot take effect any more. Returns whether it had to wait.
+    async fn outlast(&self, lost_at: Option<Duration>) -> Result<bool, ClientError> {
+        let Some(left) = lost_at.and_then(|time| (time + LATE_MAX).checked_sub(self.client.now())) else {
+            return Ok(false);
+        };
+        let pause = self.client.env().clock.sleep(left);
+        self.stop.run_until_cancelled(pause).await.ok_or_else(stopped)?;
+        Ok(true)
     }
 
     /// Takes a task permit. Dropping the result sends `give_up`, and repeats it for `retry_for` if that fails.
