@@ -75,6 +75,8 @@ pub struct Retry {
     seen: Vec<(String, Seen)>,
     /// The endpoints that have not accepted the credentials.
     refusing: BTreeSet<String>,
+    /// The endpoints that do not count in the question whether the credentials are wrong.
+    without_vote: BTreeSet<String>,
 }
 
 /// The result of an attempt at one endpoint.
@@ -104,6 +106,7 @@ impl Retry {
             last: None,
             seen: Vec::new(),
             refusing: BTreeSet::new(),
+            without_vote: BTreeSet::new(),
         }
     }
 
@@ -142,6 +145,11 @@ impl Retry {
         share.clamp(ATTEMPT_TIMEOUT_MIN, max).min(left)
     }
 
+    /// From now on, failures at `endpoint` say nothing about the credentials.
+    pub fn remove_vote(&mut self, endpoint: &str) {
+        self.without_vote.insert(endpoint.to_owned());
+    }
+
     /// Records a failed attempt at `endpoint`. `redirected` means that the reply named another node to ask.
     pub fn failed(
         &mut self,
@@ -159,7 +167,9 @@ impl Retry {
         if self.was_too_short(endpoint, &error, now) {
             *self.slow.entry(endpoint.to_owned()).or_default() += 1;
         }
+        let is_ignored = error.unauthenticated().is_some() && self.without_vote.contains(endpoint);
         let final_ = match error.unauthenticated() {
+            Some(_) if is_ignored => false,
             // When an endpoint refuses again, the others were tried in between.
             Some(_) => !self.refusing.insert(endpoint.to_owned()) && self.do_most_refuse(),
             None => !error.is_retryable(),
@@ -167,7 +177,9 @@ impl Retry {
         if self.is_command && !error.is_definite() {
             self.doubt = Some(error.clone());
         }
-        self.last = Some(error);
+        if !is_ignored || self.last.is_none() {
+            self.last = Some(error);
+        }
         if final_ {
             return Next::GiveUp;
         }
@@ -204,7 +216,11 @@ impl Retry {
     }
 
     fn do_most_refuse(&self) -> bool {
-        2 * self.refusing.len() > self.seen.len()
+        let voters = self
+            .seen
+            .iter()
+            .filter(|(endpoint, _)| !self.without_vote.contains(endpoint));
+        2 * self.refusing.len() > voters.count()
     }
 
     fn see(&mut self, endpoint: &str, error: &CallError) {

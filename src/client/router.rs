@@ -21,6 +21,24 @@ struct Known {
     given: bool,
     /// The newest list of members does not contain it.
     replaced: bool,
+    /// It has accepted the credentials of this client before.
+    has_replied: bool,
+}
+
+impl Known {
+    fn new(endpoint: Endpoint, given: bool) -> Self {
+        Self {
+            endpoint,
+            suspect: false,
+            given,
+            replaced: false,
+            has_replied: false,
+        }
+    }
+
+    const fn note_reply(&mut self) {
+        (self.suspect, self.has_replied) = (false, true);
+    }
 }
 
 /// Where to send a request.
@@ -67,12 +85,7 @@ impl Router {
     /// A router for the given endpoints, at least one. No leader is known yet.
     pub fn new(endpoints: Vec<Endpoint>) -> Self {
         assert!(!endpoints.is_empty(), "a client has at least one endpoint");
-        let known = endpoints.into_iter().map(|endpoint| Known {
-            endpoint,
-            suspect: false,
-            given: true,
-            replaced: false,
-        });
+        let known = endpoints.into_iter().map(|endpoint| Known::new(endpoint, true));
         Self {
             known: known.collect(),
             revision: 0,
@@ -90,6 +103,13 @@ impl Router {
         known.rotate_left(self.start);
         known.sort_by_key(|known| (known.replaced, known.suspect));
         known.into_iter().map(|known| known.endpoint.clone()).collect()
+    }
+
+    /// Whether the credentials should work at `endpoint`: the user has configured it, or they have worked there. A node
+    /// behind a load balancer may refuse the credentials that are right for the balancer.
+    pub fn should_accept(&self, endpoint: &Endpoint) -> bool {
+        let known = self.place(endpoint).map(|at| &self.known[at]);
+        known.is_some_and(|known| known.given || known.has_replied)
     }
 
     /// Requests without a known leader begin at the earliest endpoint in the list that has replied.
@@ -139,7 +159,7 @@ impl Router {
     /// Records that `endpoint` returned an outcome, so it leads the partition of `request`, or has forwarded it.
     pub fn answered(&mut self, request: &Request, endpoint: &Endpoint) {
         let Some(at) = self.place(endpoint) else { return };
-        self.known[at].suspect = false;
+        self.known[at].note_reply();
         self.failures = 0;
         if self.leaders.is_empty() {
             self.start = at;
@@ -165,7 +185,7 @@ impl Router {
     /// do those for a leader that it knows to be replaced.
     pub fn record_status(&mut self, endpoint: &Endpoint, status: &NodeStatus) {
         let Some(at) = self.place(endpoint) else { return };
-        self.known[at].suspect = false;
+        self.known[at].note_reply();
         for replica in &status.partitions {
             let Some(known) = self.leaders.get_mut(replica.partition.0 as usize) else {
                 continue;
@@ -268,7 +288,7 @@ impl Router {
     /// the next requests for it.
     fn redirected(&mut self, request: &Request, endpoint: &Endpoint, hint: Option<&LeaderHint>) -> bool {
         if let Some(at) = self.place(endpoint) {
-            self.known[at].suspect = false;
+            self.known[at].note_reply();
         }
         let named = hint.and_then(|hint| Endpoint::parse(&hint.address).ok());
         let leader = named.and_then(|named| {
@@ -321,12 +341,7 @@ impl Router {
                 self.start -= 1;
             }
         }
-        self.known.push(Known {
-            endpoint,
-            suspect: false,
-            given: false,
-            replaced: false,
-        });
+        self.known.push(Known::new(endpoint, false));
         Some(self.known.len() - 1)
     }
 

@@ -4,6 +4,7 @@ import contextlib
 import http.client
 import http.server
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -11,7 +12,7 @@ import subprocess
 import pytest
 import requests
 
-from nodes import LONG_MS, ROOT, TIMEOUT, free_address, kapu, poll
+from nodes import LONG_MS, ROOT, TIMEOUT, environment, free_address, kapu, poll
 from secure import SecureCluster, User
 
 OPERATIONS = (ROOT / "OPERATIONS.md").read_text()
@@ -110,9 +111,12 @@ def test_a_port_for_peers_and_another_grpc_server_get_no_calls(cluster, tmp_path
     first.logs("an HTTP client has called the port for peers")
 
 
-@pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
-def test_with_tls_a_caller_needs_its_own_token_and_a_revoked_node_gets_no_calls(tmp_path):
-    with SecureCluster(tmp_path, ["--open-probes"]) as cluster:
+@pytest.fixture
+def secure(tmp_path):
+    """A cluster with TLS, the address and the configuration of its balancer, and a user that trusts only the balancer."""
+    if not shutil.which("openssl"):
+        pytest.skip("openssl is not installed")
+    with SecureCluster(tmp_path, *[["--open-probes"]] * 3) as cluster:
         address, trusted = free_address(), tmp_path / "trusted"
         trusted.mkdir()
         request = "openssl req -x509 -newkey ed25519 -nodes -keyout key -out trusted/ca.crt -subj /CN=balancer"
@@ -120,18 +124,43 @@ def test_with_tls_a_caller_needs_its_own_token_and_a_revoked_node_gets_no_calls(
         subprocess.run(request.split(), cwd=tmp_path, check=True, capture_output=True)
         (cluster.certs / "FILE").write_text((trusted / "ca.crt").read_text() + (tmp_path / "key").read_text())
         user = User(trusted, cluster.with_token("user", 'use = [""]').token)
-        url, text = f"https://{address}", with_tls(configuration(cluster, address))
+        yield cluster, address, with_tls(configuration(cluster, address)), user
 
-        def lock(**options):
-            body = {"resource": "name", "owner": "a", "ttl_ms": LONG_MS}
-            return requests.post(f"{url}/v1/lock", json=body, timeout=TIMEOUT, **user.options | options).status_code
 
+def test_with_tls_a_caller_needs_its_own_token_and_a_revoked_node_gets_no_calls(secure):
+    cluster, address, text, user = secure
+    url = f"https://{address}"
+
+    def lock(**options):
+        body = {"resource": "name", "owner": "a", "ttl_ms": LONG_MS}
+        return requests.post(f"{url}/v1/lock", json=body, timeout=TIMEOUT, **user.options | options).status_code
+
+    with haproxy(cluster.certs, text):
+        poll(lambda: probe(url, **user.options) == 200)
+        assert (lock(), lock(headers={})) == (200, 401)
+        get = ["--endpoints", address, "--tls-dir", user.folder, "get", "name"]
+        assert "give its DNS name as --tls-node-name" in kapu(*get, code=77, KAPU_TOKEN=user.token)
+        kapu(*get, "--tls-node-name", "balancer.test", KAPU_TOKEN=user.token)
+    for node in cluster.nodes:
+        kapu("certs", "revoke", cluster.certs, f"node-{node.number}")
+    with haproxy(cluster.certs, text):
+        assert poll(lambda: probe(url, **user.options)) == 503
+
+
+def test_a_watch_continues_after_a_restart_of_a_balancer_with_tls(secure, threads):
+    """Symptom: the client tried the nodes, whose certificates are not those of the balancer, and ended with 77."""
+    cluster, address, text, user = secure
+    command = [os.environ["KAPU_BINARY"], "watch", "a", "--output=json", "--endpoints", address]
+    command += ["--tls-dir", user.folder, "--tls-node-name", "balancer.test"]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "env": environment(KAPU_TOKEN=user.token)}
+    with contextlib.ExitStack() as stack:
         with haproxy(cluster.certs, text):
-            poll(lambda: probe(url, **user.options) == 200)
-            assert (lock(), lock(headers={})) == (200, 401)
-            get = ["--endpoints", address, "--tls-dir", trusted, "get", "name"]
-            assert "give its DNS name as --tls-node-name" in kapu(*get, code=77, KAPU_TOKEN=user.token)
-            kapu(*get, "--tls-node-name", "balancer.test", KAPU_TOKEN=user.token)
-        kapu("certs", "revoke", cluster.certs, "node-1")
+            poll(lambda: probe(f"https://{address}", **user.options) == 200)
+            watcher = stack.enter_context(subprocess.Popen(command, **pipes))
+            stack.callback(watcher.kill)
+            assert b"watching" in threads.submit(watcher.stderr.readline).result(TIMEOUT)
+        trouble = threads.submit(watcher.stderr.readline).result(TIMEOUT)
+        assert b"TLS" not in trouble
         with haproxy(cluster.certs, text):
-            assert poll(lambda: probe(url, **user.options)) == 503
+            assert cluster.admin.post(cluster.nodes[0], "/v1/lock", resource="a", owner="a", ttl_ms=LONG_MS).ok
+            assert b"granted" in threads.submit(watcher.stdout.readline).result(TIMEOUT)

@@ -119,6 +119,9 @@ impl Client {
             &route.endpoint,
             lock(&self.core.router).record_failure(request, route, &error),
         );
+        if !lock(&self.core.router).should_accept(endpoint) {
+            retry.remove_vote(endpoint.as_str());
+        }
         let now = self.now();
         if matches!(request, Request::Command(Command::Lock(_))) && !error.is_definite() {
             *lock(&self.core.last_lost_lock_attempt) = Some(now);

@@ -3,14 +3,15 @@
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
 
 use super::{Client, lock};
 use crate::admin::ADMIN_TIMEOUT_MAX;
 use crate::client::ClientError;
 use crate::client::cluster_choice::{ClusterChoice, Reasons, without_leader};
+use crate::client::endpoint::Endpoint;
 use crate::client::retry::{Backoff, count_answers};
 use crate::clock::BoxFuture;
 use crate::status::NodeStatus;
@@ -97,6 +98,8 @@ impl Client {
     async fn request_partitions(&self, oldest: Option<ClusterId>) -> Result<Option<(ClusterId, u32)>, ClientError> {
         let core = &*self.core;
         let endpoints = lock(&core.router).endpoints();
+        let has_vote = |endpoint: &&Endpoint| lock(&core.router).should_accept(endpoint);
+        let voters: Vec<_> = endpoints.iter().filter(has_vote).collect();
         let (mut unasked, mut calls, mut refusals) = (endpoints.iter(), FuturesUnordered::new(), Vec::new());
         let next_after = NEXT_ENDPOINT_AFTER.min(self.timeout / 4);
         let is_current = |status: &NodeStatus| {
@@ -106,15 +109,17 @@ impl Client {
         let mut found = None;
         loop {
             if let Some(endpoint) = unasked.next() {
-                calls.push(core.env.caller.status(endpoint.as_str(), status_timeout(self.timeout)));
+                let call = core.env.caller.status(endpoint.as_str(), status_timeout(self.timeout));
+                calls.push(call.map(move |answer| (endpoint, answer)));
             }
             let answer = tokio::select! {
                 biased;
                 answer = calls.next() => answer,
                 () = core.env.clock.sleep(next_after) => continue,
             };
+            let Some((endpoint, answer)) = answer else { break };
             let reason = match answer {
-                Some(Ok(status)) if is_current(&status) && !status.partitions.is_empty() => {
+                Ok(status) if is_current(&status) && !status.partitions.is_empty() => {
                     let partitions = u32::try_from(status.partitions.len()).unwrap_or(u32::MAX);
                     found = Some((status.cluster_id, partitions));
                     if status.partitions.iter().any(|partition| partition.leader.is_some()) {
@@ -123,19 +128,19 @@ impl Client {
                     // This may be an old node after a restore with other partitions, so ask the others too.
                     format!("node {} knows no leader", status.node_id)
                 }
-                Some(Ok(status)) => format!(
+                Ok(status) => format!(
                     "the node at {} belongs to another cluster, or to none",
                     status.client_address
                 ),
-                Some(Err(error)) => {
+                Err(error) if error.unauthenticated().is_some() && !voters.contains(&endpoint) => continue,
+                Err(error) => {
                     refusals.extend(error.unauthenticated().cloned());
                     error.reason()
                 }
-                None => break,
             };
             *lock(&core.reasons) = Reasons::Other(reason);
         }
-        match (found, refusals.into_iter().nth(endpoints.len() / 2)) {
+        match (found, refusals.into_iter().nth(voters.len() / 2)) {
             (None, Some(denied)) => Err(denied.into()),
             _ => Ok(found),
         }

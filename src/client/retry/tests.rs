@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::env::rng;
-use crate::error::{NotLeader, Overloaded};
+use crate::error::{Denied, NotLeader, Overloaded};
 use crate::lock::{Command, HoldId, Query};
 use crate::types::{InvalidInput, Owner, PartitionId, Resource};
 
@@ -141,6 +141,32 @@ fn a_refused_request_is_not_sent_again() {
         !second.into_error("a:1").is_definite(),
         "the first attempt may still count"
     );
+}
+
+/// Symptom: while a load balancer restarted, the nodes behind it refused the client, which gave up for good.
+#[test]
+fn only_endpoints_with_a_vote_decide_that_the_credentials_are_wrong() {
+    let denied = |reason: &str| Denied::Unauthenticated(reason.to_owned());
+    let refusal = |reason| CallError::Request(denied(reason).into());
+    // Two rounds over three nodes and the balancer. Returns the last decision, and the error.
+    let run = |at_nodes: CallError, at_balancer: CallError| {
+        let (mut retry, mut next) = (retry(&command()), Next::Follow);
+        for _ in 0..2 {
+            for node in ["b:1", "c:1", "d:1"] {
+                retry.remove_vote(node);
+                let next = retry.failed(node, at_nodes.clone(), false, ms(0), &mut rng(1, "test"));
+                assert_ne!(next, Next::GiveUp);
+            }
+            next = fail(&mut retry, at_balancer.clone());
+        }
+        (next, retry.into_error("a:1"))
+    };
+    let (next, error) = run(refusal("wrong CA"), unreachable());
+    assert!(next != Next::GiveUp && error.is_retryable(), "{error}");
+    for at_nodes in [refusal("wrong CA"), unreachable()] {
+        let ending = run(at_nodes, refusal("wrong token"));
+        assert_eq!(ending, (Next::GiveUp, denied("wrong token").into()));
+    }
 }
 
 #[test]

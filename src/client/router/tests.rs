@@ -294,3 +294,13 @@ fn a_node_forwards_requests_to_a_leader_that_has_the_same_address() {
     assert!(router.failed(&a, &endpoint("a:1"), &not_leader(1, Some("a:1"))));
     assert!(router.route(&a, None).unreachable_leader.is_some());
 }
+
+#[test]
+fn a_learned_endpoint_should_accept_the_credentials_only_after_it_has_replied() {
+    let mut router = router(&["a:1"]);
+    router.update_members(1, ["b:1", "c:1"].into_iter());
+    router.answered(&get("a"), &endpoint("b:1"));
+    router.failed(&get("a"), &endpoint("b:1"), &lost());
+    let expected = ["a:1", "b:1", "c:1"].map(|name| router.should_accept(&endpoint(name)));
+    assert_eq!(expected, [true, true, false]);
+}
