@@ -301,7 +301,7 @@ pub async fn force_release(args: ForceReleaseArgs, client: &Client, output: Outp
             ),
             Some(lease) => note(format_args!(
                 "the client of this etcd lease may work until its next keep-alive; stop it if you can. Its locks in other partitions may stay until \
-                 the ttl ends; in `kapu list`, their owners end with {lease}. Next time, use `etcdctl lease revoke ID`, which ends a whole lease"
+                 the ttl ends; in `kapu list`, their owners end with {lease}. Next time, use `etcdctl lease revoke ID` with the identity of that client, which ends a whole lease"
             )),
         }
         if let Ok(Some(holder)) = client.holder(args.name.as_str()).await
