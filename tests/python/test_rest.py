@@ -541,6 +541,15 @@ def test_terraform_locks_a_state_and_learns_the_holder(follower, name):
     assert follower.holder(name)["expires_in_ms"] <= LONG_MS
 
 
+@pytest.mark.parametrize("path, status", [("a//z", 400), ("/a", 400), ("a/./z", 400), ("a/..", 400), ("a/..z/", 200)])
+def test_terraform_gets_no_lock_whose_name_a_proxy_may_change(follower, path, status):
+    """Symptom: `a//z` was the lock `a/z` through Traefik, so two runs had the same state."""
+    # `requests` would remove the dots.
+    with contextlib.closing(http.client.HTTPConnection(follower.address, timeout=TIMEOUT)) as connection:
+        connection.request("LOCK", f"/v1/terraform/{path}", '{"ID": "a"}')
+        assert connection.getresponse().status == status
+
+
 def test_only_a_prefix_shows_sessions(tmp_path):
     """Symptom: 23 of 24 listed locks, and four of five events, were the sessions of etcd's leases."""
     with Cluster(tmp_path, [], partitions=1) as cluster, watch(cluster.nodes[0]) as events:

@@ -39,6 +39,7 @@ pub async fn answer(
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let resource = Resource::new(&path.map_err(|error| Problem::new(Kind::InvalidInput, error))?)?;
+    check_segments(request.uri().path())?;
     let (method, body) = (request.method().clone(), read(request).await?);
     let outcome = match method.as_str() {
         "LOCK" => {
@@ -72,6 +73,16 @@ pub async fn answer(
         Outcome::Busy(holder) => Ok((StatusCode::LOCKED, Json(describe(&holder))).into_response()),
         outcome => Err(outcome.into()),
     }
+}
+
+/// Some proxies remove these parts of a path. A run through such a proxy and a direct one would take different locks.
+fn check_segments(path: &str) -> Result<(), Problem> {
+    if path.contains("//") || path.split('/').any(|segment| segment == "." || segment == "..") {
+        let detail =
+            format!("the path {path} has `//`, or a part `.` or `..`, which proxies may remove; choose another name");
+        return Err(Problem::new(Kind::InvalidInput, detail));
+    }
+    Ok(())
 }
 
 /// Takes the lock with a short lease, and then extends it.
