@@ -40,6 +40,10 @@ pub trait Backend: Send + Sync + 'static {
     fn knows_leader(&self, _partition: PartitionId) -> bool {
         true
     }
+    /// As [`Forwarder::outlast_lost_requests`]. A backend that does not forward loses no requests.
+    fn outlast_lost_requests(&self, _partition: PartitionId) -> BoxFuture<'static, bool> {
+        Box::pin(async { false })
+    }
     /// The recent requests per second in each partition.
     fn loads(&self) -> Vec<u64> {
         Vec::new()
@@ -132,6 +136,11 @@ impl Backend for Forwarder {
 
     fn knows_leader(&self, partition: PartitionId) -> bool {
         self.own().node().leader(partition).is_some()
+    }
+
+    fn outlast_lost_requests(&self, partition: PartitionId) -> BoxFuture<'static, bool> {
+        let forwarder = self.clone();
+        Box::pin(async move { forwarder.outlast_lost_requests(partition).await })
     }
 
     fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {

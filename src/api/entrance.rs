@@ -149,6 +149,13 @@ impl Entrance {
         self.port.backend.knows_leader(partition)
     }
 
+    /// As [`super::Backend::outlast_lost_requests`], for the partition of a lock. `None` if the node stops.
+    pub async fn outlast_lost_requests(&self, name: &Resource) -> Option<bool> {
+        let port = &*self.port;
+        let wait = port.backend.outlast_lost_requests(name.partition(port.partitions));
+        port.stop.run_until_cancelled(wait).await
+    }
+
     pub fn loads(&self) -> Vec<u64> {
         self.port.backend.loads()
     }

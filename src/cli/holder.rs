@@ -154,7 +154,7 @@ pub async fn finish_unlocks<T>(
 
 /// The error of a wait with several requests. The last one may have had no effect, but an earlier one still can.
 pub fn unknown_if_attempt_lost(client: &Client, error: ClientError) -> ClientError {
-    if error.is_definite() && error.is_retryable_or_full() && client.last_lost_lock_attempt().is_some() {
+    if error.is_definite() && error.is_retryable_or_full() && client.has_lost_lock_attempt() {
         let last = format!("an attempt got no reply, and a later one failed: {error}");
         return ClientError::Unknown { last };
     }
@@ -163,7 +163,7 @@ pub fn unknown_if_attempt_lost(client: &Client, error: ClientError) -> ClientErr
 
 /// The warning of a process that did not get a lock, if one of its attempts may still get it.
 pub fn warning_about_lost_attempt(client: &Client, owner: &Owner) -> Option<String> {
-    client.last_lost_lock_attempt().map(|_| {
+    client.has_lost_lock_attempt().then(|| {
         format!(
             "an attempt got no reply. If it is only delayed, owner {owner} can still get the lock, and block others \
              until its lease ends; `kapu get` shows the holder"

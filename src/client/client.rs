@@ -13,7 +13,7 @@ mod listing;
 mod members;
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -92,8 +92,8 @@ struct Core {
     guarded: Guarded,
     /// Each unlock in the background has a receiver. A flush sends a message, which shortens their pauses.
     background_unlocks: watch::Sender<()>,
-    /// See [`Client::last_lost_lock_attempt`].
-    last_lost_lock_attempt: Mutex<Option<Duration>>,
+    /// See [`Client::has_lost_lock_attempt`].
+    has_lost_lock_attempt: AtomicBool,
     /// See [`LIST_REQUESTS_MAX`].
     list_permits: Arc<Semaphore>,
     rng: Mutex<StdRng>,
@@ -120,7 +120,7 @@ impl Core {
             renewals: Renewals::default(),
             guarded: Guarded::default(),
             background_unlocks: watch::Sender::default(),
-            last_lost_lock_attempt: Mutex::default(),
+            has_lost_lock_attempt: AtomicBool::new(false),
             list_permits,
             rng: Mutex::new(rng),
         });

@@ -23,6 +23,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
+use super::lost::LostRequests;
 use super::unreachable::UnreachableNodes;
 use super::{LockHandle, keep_alive};
 use crate::admin::{ADMIN_TIMEOUT_MAX, AdminReply, AdminRequest, BackupStep};
@@ -70,6 +71,7 @@ struct Inner {
     /// One for each partition, used while this node leads it. `client/grpc/window.rs` has a limit for other leaders.
     own_leaves: Vec<Semaphore>,
     unreachable: Mutex<UnreachableNodes>,
+    lost: LostRequests,
     cannot_forward: RareWarning,
 }
 
@@ -89,6 +91,7 @@ impl Forwarder {
             renewing: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
             own_leaves: own_leaves.collect(),
             unreachable: Mutex::default(),
+            lost: LostRequests::default(),
             cannot_forward: RareWarning::default(),
         }))
     }
@@ -148,6 +151,19 @@ impl Forwarder {
             }
             request => self.at_leader(&request, deadline, leader_wait_permits).await,
         }
+    }
+
+    /// Waits until the requests of sessions that were lost so far cannot take effect any more. Returns whether there
+    /// were any lately; they may have taken effect by now.
+    pub async fn outlast_lost_requests(&self, partition: PartitionId) -> bool {
+        let Some(risk) = self.0.lost.risk(partition, self.now()) else {
+            return false;
+        };
+        let leader_term = || Some(self.node().not_leader_for_peer(partition).leader?.term);
+        while risk.lasts(self.now(), leader_term()) {
+            self.0.clock.sleep(LEADER_CHECK_INTERVAL).await;
+        }
+        true
     }
 
     fn admit(&self, request: &Request) -> Result<SemaphorePermit<'_>, Overloaded> {
@@ -229,6 +245,10 @@ impl Forwarder {
                 match result {
                     Err(RequestError::NotLeader(refusal)) => hint = refusal.leader,
                     Err(RequestError::Unknown(_)) if !matches!(request, Request::Command(_)) => {}
+                    Err(error) if error == LOST => {
+                        self.0.lost.record(request, partition, term, self.now());
+                        return Err(error);
+                    }
                     result => return result,
                 }
                 // A leader names itself if the attempt was late or had an old term. The reply carries the leader's

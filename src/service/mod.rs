@@ -8,6 +8,7 @@ mod forward;
 mod handle;
 mod keep_alive;
 mod limit_warnings;
+mod lost;
 mod machine;
 mod metrics;
 mod owners;

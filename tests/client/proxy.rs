@@ -333,7 +333,7 @@ fn only_a_cancelled_revocation_that_fails_is_logged() {
 const SESSION: &str = ".session/0/s";
 
 /// A call that has just begun to wait for the lock `a`, and its result.
-fn waiting_call(owner: &str, wait_ms: u64) -> (Executor, Cluster, oneshot::Receiver<Result<(), ClientError>>) {
+fn waiting_call(owner: &str) -> (Executor, Cluster, oneshot::Receiver<Result<(), ClientError>>) {
     let (mut executor, cluster, client) = setup();
     let acquire = |name: &str, owner: &str| {
         let (name, owner) = (Resource::new(name).unwrap(), Owner::new(owner.as_bytes()).unwrap());
@@ -344,7 +344,7 @@ fn waiting_call(owner: &str, wait_ms: u64) -> (Executor, Cluster, oneshot::Recei
     }
     let (proxy, wanted, (sender, result)) = (proxy_of(client, 1), acquire("a", owner), oneshot::channel());
     let call = async move {
-        let _ = sender.send(proxy.wait_for_turn(&wanted, ms(wait_ms)).await);
+        let _ = sender.send(proxy.wait_for_turn(&wanted, ms(600_000)).await);
     };
     kapu::env::Spawn::spawn(&executor.world, "call", Box::pin(call));
     executor.run_for(ms(100));
@@ -355,7 +355,7 @@ fn waiting_call(owner: &str, wait_ms: u64) -> (Executor, Cluster, oneshot::Recei
 /// out of the line, although that now waited at another node.
 #[test]
 fn a_call_at_a_node_that_is_cut_off_fails_in_time_and_keeps_its_place() {
-    let (mut executor, cluster, mut result) = waiting_call("waiter", 600_000);
+    let (mut executor, cluster, mut result) = waiting_call("waiter");
     cluster.lock().faults.request_lost = 100;
     executor.run_for(ms(kapu::limits::KEPT_PLACE_TTL_MS_MAX - 1_000));
     assert!(result.try_recv().unwrap().unwrap_err().is_retryable());
@@ -367,7 +367,7 @@ fn a_call_at_a_node_that_is_cut_off_fails_in_time_and_keeps_its_place() {
 /// Symptom: the node took its own stall for a time without a leader, and ended the call.
 #[test]
 fn a_call_goes_on_after_its_node_was_frozen() {
-    let (mut executor, cluster, mut result) = waiting_call("waiter", 600_000);
+    let (mut executor, cluster, mut result) = waiting_call("waiter");
     cluster.lock().faults.reply_lost = 100;
     executor.run_for(ms(4_000));
     cluster.lock().faults.reply_lost = 0;
@@ -383,7 +383,7 @@ fn a_call_goes_on_after_its_node_was_frozen() {
 fn a_failed_call_of_a_session_gives_up_its_place() {
     // After a long outage, the pause between two attempts is a minute.
     for (outage, time_to_leave) in [(15_000, 60_000), (300_000, 75_000)] {
-        let (mut executor, cluster, mut result) = waiting_call(SESSION, 600_000);
+        let (mut executor, cluster, mut result) = waiting_call(SESSION);
         cluster.lock().faults.request_lost = 100;
         executor.run_for(ms(outage));
         result.try_recv().unwrap().unwrap_err();
@@ -391,57 +391,6 @@ fn a_failed_call_of_a_session_gives_up_its_place() {
         executor.run_for(ms(time_to_leave));
         cluster.force_unlock("a");
         assert_eq!(cluster.holder("a"), None, "after an outage of {outage} ms");
-    }
-}
-
-/// A call of [`waiting_call`] at the time 10.1 s, and one of its attempts that was lost a moment ago.
-fn call_with_lost_attempt(
-    owner: &str,
-    wait_ms: u64,
-) -> (Executor, Cluster, oneshot::Receiver<Result<(), ClientError>>, Request) {
-    let (mut executor, cluster, result) = waiting_call(owner, wait_ms);
-    cluster.lock().faults.request_lost = 100;
-    executor.run_for(ms(7_000));
-    cluster.lock().faults.request_lost = 0;
-    let (_, lost) = cluster.lock().attempts.pop().unwrap();
-    executor.run_for(ms(3_000));
-    (executor, cluster, result, lost)
-}
-
-/// Symptom: after the reply "busy", a delayed attempt put the session into the line. It got the lock, and kept it.
-#[test]
-fn a_session_has_no_place_after_its_wait_although_an_attempt_was_delayed() {
-    let (mut executor, cluster, mut result, lost) = call_with_lost_attempt(SESSION, 10_500);
-    executor.run_for(ms(2_000));
-    assert!(matches!(cluster.apply(&lost), Outcome::Waiting { .. }));
-    executor.run_for(ms(15_000));
-    result.try_recv().unwrap().unwrap();
-    cluster.force_unlock("a");
-    assert_eq!(cluster.holder("a"), None);
-}
-
-/// Symptom: the caller released the lock, and a delayed attempt took it again for the rest of the session.
-#[test]
-fn only_a_session_gets_its_grant_after_its_lost_attempts_have_expired() {
-    for (owner, is_delayed) in [(SESSION, true), ("waiter", false)] {
-        let (mut executor, cluster, mut result, _) = call_with_lost_attempt(owner, 600_000);
-        cluster.force_unlock("a");
-        executor.run_for(ms(8_000));
-        assert_eq!(result.is_empty(), is_delayed, "{owner}");
-        executor.run_for(ms(7_000));
-        result.try_recv().unwrap().unwrap();
-    }
-}
-
-#[test]
-fn a_session_without_lost_attempts_gets_its_reply_at_once() {
-    for is_released in [true, false] {
-        let (mut executor, cluster, mut result) = waiting_call(SESSION, 1_000);
-        if is_released {
-            cluster.force_unlock("a");
-        }
-        executor.run_for(ms(1_000));
-        result.try_recv().unwrap().unwrap();
     }
 }
 

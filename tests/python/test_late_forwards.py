@@ -80,6 +80,24 @@ def test_a_late_waiter_of_a_session_does_not_get_the_lock_after_the_reply_busy(r
     assert leader.holder(name) is None
 
 
+def test_a_limit_is_no_definite_refusal_for_a_session_after_a_lost_request(tmp_path, name, threads):
+    """Symptom: after the reply 429, the delayed request joined the line, and the session got the lock."""
+    flags, session = ["--lock-waiters-max", 1], ".session/0/s"
+    with with_relay(Cluster(tmp_path, ["--priority", 0, *flags], flags, partitions=1)) as (follower, leader, relay):
+        for resource in name, session:
+            leader.post("/v1/lock", resource=resource, owner="b", ttl_ms=LONG_MS)
+        wait = {"resource": name, "ttl_ms": LONG_MS, "wait_ms": LONG_MS}
+        other = threads.submit(leader.post, "/v1/lock", **wait, owner="other")
+        poll(lambda: leader.waiters(name))
+        relay.marker = LockRequest(resource=name, owner=session.encode(), ttl_ms=15_000).SerializeToString()
+        relay.disconnects = True
+        reply = follower.send_once("POST", "/v1/lock", json=wait | {"owner": session})
+        assert (reply.status_code, relay.marker) == (504, None)
+        assert follower.send_once("POST", "/v1/lock", json=wait | {"owner": session}).status_code == 429
+        leader.post("/v1/unlock", resource=name, owner="b")
+        assert other.result(TIMEOUT).ok
+
+
 def test_a_late_unlock_with_a_token_still_frees_the_lock(relayed, name):
     follower, leader, relay = relayed
     token = leader.post("/v1/lock", resource=name, owner="a", ttl_ms=LONG_MS).json()["fencing_token"]

@@ -1,5 +1,6 @@
 //! The attempts of one request: each is routed, sent, and repeated after a failure.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::{Answer, Client, lock};
@@ -122,10 +123,10 @@ impl Client {
         if !lock(&self.core.router).should_accept(endpoint) {
             retry.remove_vote(endpoint.as_str());
         }
-        let now = self.now();
         if matches!(request, Request::Command(Command::Lock(_))) && !error.is_definite() {
-            *lock(&self.core.last_lost_lock_attempt) = Some(now);
+            self.core.has_lost_lock_attempt.store(true, Relaxed);
         }
+        let now = self.now();
         let is_not_leader = matches!(error, CallError::Request(RequestError::NotLeader(_)));
         if is_not_leader && !redirected && self.core.refresh_timer.is_due_without_leader(now) {
             self.refresh_members(endpoint, false);
@@ -133,13 +134,12 @@ impl Client {
         retry.failed(endpoint.as_str(), error, redirected, now, &mut *lock(&self.core.rng))
     }
 
-    /// When the latest attempt to take a lock ended without a reply. If it is only delayed, it can get the lock after
-    /// an unlock.
+    /// Whether any attempt to take a lock got no reply. If it is only delayed, it can get the lock after an unlock.
     ///
-    /// This covers all locks of the client, and is never reset. So it suits only a client with one acquisition.
-    #[cfg(feature = "node")]
-    pub(crate) fn last_lost_lock_attempt(&self) -> Option<Duration> {
-        *lock(&self.core.last_lost_lock_attempt)
+    /// This covers all locks of the client, and is never reset. So it suits only a process with one acquisition.
+    #[cfg(feature = "cli")]
+    pub(crate) fn has_lost_lock_attempt(&self) -> bool {
+        self.core.has_lost_lock_attempt.load(Relaxed)
     }
 
     /// Replaces the reason of an error if the cluster is not founded yet, or if the count of the nodes that answer

@@ -16,6 +16,7 @@ use crate::types::Identity;
 pub use leases::LeaseStatus;
 pub use observe::{Holders, Observed};
 pub use permits::ProxyPermits;
+pub(crate) use waiting::LATE_MAX;
 
 /// The message for a call that a stopping node ends or refuses.
 pub const STOPPING: &str = "this node is stopping; repeat the call at another node";

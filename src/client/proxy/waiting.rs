@@ -22,7 +22,7 @@ const PLACE_MS_MIN: u64 = 1_500;
 const GIVE_UP_MAX: Duration = Duration::from_mins(10);
 /// After this time, a lost request cannot take effect any more. The leader closes a silent connection after two
 /// ping intervals. A request that arrived earlier expires after [`ATTEMPT_MAX`]. The rest is a margin for a busy node.
-const LATE_MAX: Duration = Duration::from_secs(15);
+pub const LATE_MAX: Duration = Duration::from_secs(15);
 const _: () = assert!(2 * limits::PEER_PING_INTERVAL.as_secs() + ATTEMPT_MAX.as_secs() < LATE_MAX.as_secs());
 
 /// A place in a line. Dropping it sends the command that gives it up. If a request is in progress, the forwarder also
@@ -92,10 +92,6 @@ impl Proxy {
     /// and may hold the lock with a shorter lease. The caller then sends `wanted` again, to get the result and the
     /// whole lease.
     ///
-    /// A lost attempt can still take the lock after this has returned. A session would keep that lock, so for a session
-    /// this waits until such attempts have expired, also after a grant. It cannot release the lock later, as for a
-    /// lease of etcd: the caller may use the same acquisition again.
-    ///
     /// # Errors
     /// [`ClientError`] if a limit is reached, or if the cluster does not reply. `wanted` may hold the lock all the
     /// same. If the node stops, this fails and keeps the place, for a call at another node. A place
@@ -109,8 +105,8 @@ impl Proxy {
             false => Duration::from_millis(ttl_ms),
         };
         let place = self.place(wanted.leave(), retry_for)?;
-        // All attempts must expire before the `Leave` below times out. Otherwise a delayed one could take the lock
-        // after this call has returned.
+        // All attempts must expire before the `Leave` below times out. Otherwise one that is delayed in the same
+        // connection could take the lock after this call has returned. For other connections, see `service/lost.rs`.
         let until = self
             .client
             .now()
@@ -128,41 +124,16 @@ impl Proxy {
             () = self.stop.cancelled() => Err(stopped()),
             // After a stall of this node, `waiting` has a timeout error. So the end of the wait comes first.
             () = self.client.env().clock.sleep(time) => {
-                self.leave_line(wanted).await?;
+                self.client.request(Request::Command(wanted.leave())).await?;
                 Ok(())
             }
             turn = waiting => match turn {
                 Err(error) if !keeps_place(&error) => return Err(error),
-                Ok(_) if is_of_session => self.outlast(self.client.last_lost_lock_attempt()).await.map(drop),
                 turn => turn.map(drop),
             },
         };
         place.forget();
         result
-    }
-
-    /// Ends a wait whose time is over.
-    async fn leave_line(&self, wanted: &Acquire) -> Result<(), ClientError> {
-        let (client, leave) = (&self.client, Request::Command(wanted.leave()));
-        let lost_at = match client.perform(&leave, client.timeout()).await?.in_doubt {
-            // The last attempt was cancelled, and may be in the same broken connection.
-            true => Some(client.now()),
-            false => client.last_lost_lock_attempt(),
-        };
-        if wanted.owner.session().is_some() && self.outlast(lost_at).await? {
-            client.request(leave).await?;
-        }
-        Ok(())
-    }
-
-    /// Waits until an attempt that was lost at this time cannot take effect any more. Returns whether it had to wait.
-    async fn outlast(&self, lost_at: Option<Duration>) -> Result<bool, ClientError> {
-        let Some(left) = lost_at.and_then(|time| (time + LATE_MAX).checked_sub(self.client.now())) else {
-            return Ok(false);
-        };
-        let pause = self.client.env().clock.sleep(left);
-        self.stop.run_until_cancelled(pause).await.ok_or_else(stopped)?;
-        Ok(true)
     }
 
     /// Takes a task permit. Dropping the result sends `give_up`, and repeats it for `retry_for` if that fails.
