@@ -541,13 +541,13 @@ def test_terraform_locks_a_state_and_learns_the_holder(follower, name):
     assert follower.holder(name)["expires_in_ms"] <= LONG_MS
 
 
-@pytest.mark.parametrize("path, status", [("a//z", 400), ("/a", 400), ("a/./z", 400), ("a/..", 400), ("a/..z/", 200)])
-def test_terraform_gets_no_lock_whose_name_a_proxy_may_change(follower, path, status):
+@pytest.mark.parametrize("path", ["a//z", "/a", "a/./z", "a/..", "a/%2e%2e/z", "a/..z/"])
+def test_terraform_gets_no_lock_whose_name_a_proxy_may_change(follower, path):
     """Symptom: `a//z` was the lock `a/z` through Traefik, so two runs had the same state."""
     # `requests` would remove the dots.
     with contextlib.closing(http.client.HTTPConnection(follower.address, timeout=TIMEOUT)) as connection:
         connection.request("LOCK", f"/v1/terraform/{path}", '{"ID": "a"}')
-        assert connection.getresponse().status == status
+        assert connection.getresponse().status == (200 if path == "a/..z/" else 400)
 
 
 def test_only_a_prefix_shows_sessions(tmp_path):

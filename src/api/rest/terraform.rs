@@ -39,10 +39,10 @@ pub async fn answer(
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let resource = Resource::new(&path.map_err(|error| Problem::new(Kind::InvalidInput, error))?)?;
-    check_segments(request.uri().path())?;
     let (method, body) = (request.method().clone(), read(request).await?);
     let outcome = match method.as_str() {
         "LOCK" => {
+            check_segments(resource.as_str())?;
             let ttl_ms = check_ttl(lease.ttl_ms.unwrap_or(limits::TTL_MS_MAX))?;
             let wanted = Acquire::new(resource, owner_of(&body)?, ttl_ms, AcquisitionId::default());
             let info = Info::new(&String::from_utf8_lossy(&body))?;
@@ -76,10 +76,11 @@ pub async fn answer(
 }
 
 /// Some proxies remove these parts of a path. A run through such a proxy and a direct one would take different locks.
-fn check_segments(path: &str) -> Result<(), Problem> {
-    if path.contains("//") || path.split('/').any(|segment| segment == "." || segment == "..") {
-        let detail =
-            format!("the path {path} has `//`, or a part `.` or `..`, which proxies may remove; choose another name");
+fn check_segments(name: &str) -> Result<(), Problem> {
+    if name.starts_with('/') || name.contains("//") || name.split('/').any(|part| part == "." || part == "..") {
+        let detail = format!(
+            "the path of {name:?} has `//`, or a part `.` or `..`, which proxies may remove; choose another name"
+        );
         return Err(Problem::new(Kind::InvalidInput, detail));
     }
     Ok(())
