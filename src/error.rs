@@ -160,6 +160,8 @@ pub enum CallError {
     Request(#[from] RequestError),
 }
 
+const TLS_FAILED: &str = "TLS with the node has failed";
+
 impl CallError {
     /// The reason, if the node and the client do not accept each other. Other nodes may still accept the client: this
     /// one may have old files, or belong to another cluster.
@@ -168,6 +170,19 @@ impl CallError {
         match self {
             Self::Request(RequestError::Denied(denied @ Denied::Unauthenticated(_))) => Some(denied),
             _ => None,
+        }
+    }
+
+    /// The error for a connection whose TLS has failed.
+    pub(crate) fn tls_failure(reason: &str) -> Self {
+        Self::Request(Denied::Unauthenticated(format!("{TLS_FAILED}: {reason}")).into())
+    }
+
+    /// Whether a node has sent this error, over a connection that works.
+    pub(crate) fn is_reply(&self) -> bool {
+        match self.unauthenticated() {
+            Some(Denied::Unauthenticated(reason)) => !reason.starts_with(TLS_FAILED),
+            _ => matches!(self, Self::Request(_)),
         }
     }
 

@@ -145,9 +145,12 @@ impl Retry {
         share.clamp(ATTEMPT_TIMEOUT_MIN, max).min(left)
     }
 
-    /// From now on, failures at `endpoint` say nothing about the credentials.
-    pub fn remove_vote(&mut self, endpoint: &str) {
-        self.without_vote.insert(endpoint.to_owned());
+    /// Sets whether the failures at `endpoint` say anything about the credentials. By default, they do.
+    pub fn set_vote(&mut self, endpoint: &str, has_vote: bool) {
+        match has_vote {
+            true => self.without_vote.remove(endpoint),
+            false => self.without_vote.insert(endpoint.to_owned()),
+        };
     }
 
     /// Records a failed attempt at `endpoint`. `redirected` means that the reply named another node to ask.

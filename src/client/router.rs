@@ -46,7 +46,7 @@ impl Known {
 pub struct Route {
     /// The endpoint.
     pub endpoint: Endpoint,
-    /// An outcome from this endpoint changes nothing in the router, so the call of [`Router::answered`] can be skipped.
+    /// An outcome from this endpoint changes no route, so the call of [`Router::answered`] can be skipped.
     pub expected: bool,
     /// The leader, if this client cannot reach it. The endpoint must then forward the request.
     pub unreachable_leader: Option<Endpoint>,
@@ -105,11 +105,11 @@ impl Router {
         known.into_iter().map(|known| known.endpoint.clone()).collect()
     }
 
-    /// Whether the credentials should work at `endpoint`: the user has configured it, or they have worked there. A node
-    /// behind a load balancer may refuse the credentials that are right for the balancer.
-    pub fn should_accept(&self, endpoint: &Endpoint) -> bool {
+    /// Whether this failure counts in the question whether the credentials are wrong. It does not count at an address
+    /// that the client has learned and never reached: behind a load balancer, nodes may be blocked, or have another CA.
+    pub fn has_vote(&self, endpoint: &Endpoint, error: &CallError) -> bool {
         let known = self.place(endpoint).map(|at| &self.known[at]);
-        known.is_some_and(|known| known.given || known.has_replied)
+        error.is_reply() || known.is_some_and(|known| known.given || known.has_replied)
     }
 
     /// Requests without a known leader begin at the earliest endpoint in the list that has replied.

@@ -120,9 +120,7 @@ impl Client {
             &route.endpoint,
             lock(&self.core.router).record_failure(request, route, &error),
         );
-        if !lock(&self.core.router).should_accept(endpoint) {
-            retry.remove_vote(endpoint.as_str());
-        }
+        retry.set_vote(endpoint.as_str(), lock(&self.core.router).has_vote(endpoint, &error));
         if matches!(request, Request::Command(Command::Lock(_))) && !error.is_definite() {
             self.core.has_lost_lock_attempt.store(true, Relaxed);
         }

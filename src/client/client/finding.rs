@@ -11,7 +11,6 @@ use super::{Client, lock};
 use crate::admin::ADMIN_TIMEOUT_MAX;
 use crate::client::ClientError;
 use crate::client::cluster_choice::{ClusterChoice, Reasons, without_leader};
-use crate::client::endpoint::Endpoint;
 use crate::client::retry::{Backoff, count_answers};
 use crate::clock::BoxFuture;
 use crate::status::NodeStatus;
@@ -98,8 +97,7 @@ impl Client {
     async fn request_partitions(&self, oldest: Option<ClusterId>) -> Result<Option<(ClusterId, u32)>, ClientError> {
         let core = &*self.core;
         let endpoints = lock(&core.router).endpoints();
-        let has_vote = |endpoint: &&Endpoint| lock(&core.router).should_accept(endpoint);
-        let voters: Vec<_> = endpoints.iter().filter(has_vote).collect();
+        let mut voters = endpoints.len();
         let (mut unasked, mut calls, mut refusals) = (endpoints.iter(), FuturesUnordered::new(), Vec::new());
         let next_after = NEXT_ENDPOINT_AFTER.min(self.timeout / 4);
         let is_current = |status: &NodeStatus| {
@@ -132,7 +130,10 @@ impl Client {
                     "the node at {} belongs to another cluster, or to none",
                     status.client_address
                 ),
-                Err(error) if error.unauthenticated().is_some() && !voters.contains(&endpoint) => continue,
+                Err(error) if !lock(&core.router).has_vote(endpoint, &error) => {
+                    voters -= 1;
+                    continue;
+                }
                 Err(error) => {
                     refusals.extend(error.unauthenticated().cloned());
                     error.reason()
@@ -140,7 +141,7 @@ impl Client {
             };
             *lock(&core.reasons) = Reasons::Other(reason);
         }
-        match (found, refusals.into_iter().nth(voters.len() / 2)) {
+        match (found, refusals.into_iter().nth(voters / 2)) {
             (None, Some(denied)) => Err(denied.into()),
             _ => Ok(found),
         }

@@ -267,7 +267,7 @@ impl Connection {
             () = self.clock.sleep(timeout) => Err(Status::unavailable("it does not answer")),
         };
         pipeline.map_err(|status| match (failure.get(), status.code()) {
-            (Some(reason), _) => unauthenticated(format!("TLS with the node has failed: {reason}")),
+            (Some(reason), _) => CallError::tls_failure(reason),
             (None, Code::Unauthenticated) => unauthenticated(status.message().to_owned()),
             (None, _) => self.unreachable(status.message().to_owned()),
         })

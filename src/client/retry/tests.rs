@@ -153,7 +153,7 @@ fn only_endpoints_with_a_vote_decide_that_the_credentials_are_wrong() {
         let (mut retry, mut next) = (retry(&command()), Next::Follow);
         for _ in 0..2 {
             for node in ["b:1", "c:1", "d:1"] {
-                retry.remove_vote(node);
+                retry.set_vote(node, false);
                 let next = retry.failed(node, at_nodes.clone(), false, ms(0), &mut rng(1, "test"));
                 assert_ne!(next, Next::GiveUp);
             }

@@ -296,11 +296,15 @@ fn a_node_forwards_requests_to_a_leader_that_has_the_same_address() {
 }
 
 #[test]
-fn a_learned_endpoint_should_accept_the_credentials_only_after_it_has_replied() {
+fn a_learned_endpoint_has_a_vote_on_the_credentials_only_if_it_was_reached() {
     let mut router = router(&["a:1"]);
     router.update_members(1, ["b:1", "c:1"].into_iter());
     router.answered(&get("a"), &endpoint("b:1"));
     router.failed(&get("a"), &endpoint("b:1"), &lost());
-    let expected = ["a:1", "b:1", "c:1"].map(|name| router.should_accept(&endpoint(name)));
-    assert_eq!(expected, [true, true, false]);
+    let votes = |error: CallError| ["a:1", "b:1", "c:1"].map(|name| router.has_vote(&endpoint(name), &error));
+    assert_eq!(votes(CallError::tls_failure("wrong CA")), [true, true, false]);
+    assert_eq!(votes(lost()), [true, true, false]);
+    // Symptom: a client with a revoked token tried for ever, because its only configured endpoint was down.
+    let wrong_token = Denied::Unauthenticated("wrong token".to_owned());
+    assert_eq!(votes(CallError::Request(wrong_token.into())), [true; 3]);
 }
