@@ -80,8 +80,10 @@ struct Core {
     endpoints: Vec<Endpoint>,
     /// The name or the id of the cluster, if the user has set one.
     configured: Option<String>,
-    /// The cluster that requests name, once known. A client with one endpoint learns it from a status reply, or never.
+    /// The cluster that requests name, once known. A client with one endpoint learns it after its first reply.
     cluster: OnceCell<AtomicU64>,
+    /// See [`Client::learn_cluster`].
+    has_asked_for_cluster: AtomicBool,
     /// Why the last attempt to find out the cluster or its partitions has failed.
     reasons: Mutex<Reasons>,
     /// The nodes that the founding of the cluster waits for, if a node has reported that it is not founded yet.
@@ -115,6 +117,7 @@ impl Core {
             endpoints,
             configured,
             cluster: OnceCell::new(),
+            has_asked_for_cluster: AtomicBool::new(false),
             reasons: Mutex::default(),
             founding: Mutex::default(),
             renewals: Renewals::default(),

@@ -21,7 +21,7 @@ pub struct RefreshTimer {
 }
 
 impl RefreshTimer {
-    /// The first request is due [`REFRESH_INTERVAL`] after `now`, so a client with a single lock request sends none.
+    /// The first request is due [`REFRESH_INTERVAL`] after `now`, so a short-lived client sends none.
     pub fn new(now: Duration) -> Self {
         let next_ms = AtomicU64::new(millis(now + REFRESH_INTERVAL));
         Self { next_ms }

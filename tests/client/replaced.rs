@@ -119,6 +119,19 @@ fn a_lock_is_not_taken_from_another_cluster_while_the_own_one_is_down() {
     assert!(cluster.holder("a").is_some());
 }
 
+/// Symptom: a tunnel was opened again to another cluster. A waiter got the lock there, while its holder still ran.
+#[test]
+fn a_client_with_one_endpoint_stays_with_the_cluster_of_its_first_reply() {
+    let (mut executor, cluster, _) = setup();
+    let client = client_of(&executor.world, &cluster, 1, &["node-0:2070"]);
+    cluster.apply(&try_lock("a", "other", 60_000));
+    assert!(executor.block_on(client.lock("a").acquire_or_none()).unwrap().is_none());
+    executor.run_for(ms(100));
+    cluster.lock().foreign_node = Some(0);
+    let second = executor.block_on(client.lock("a").acquire_or_none());
+    assert!(!second.is_ok_and(|guard| guard.is_some()));
+}
+
 #[test]
 fn a_client_whose_endpoints_disagree_asks_for_nothing() {
     let executor = Executor::new();

@@ -47,6 +47,7 @@ impl Client {
         if leads && !route.expected {
             lock(&self.core.router).answered(request, endpoint);
         }
+        self.learn_cluster(endpoint);
         match &route.unreachable_leader {
             None if self.core.refresh_timer.is_due(now) => self.refresh_members(endpoint, true),
             Some(leader) if self.core.refresh_timer.is_due_without_leader(now) => {

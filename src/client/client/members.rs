@@ -1,6 +1,7 @@
 //! Keeps the endpoints up to date: the members of the cluster, and whether a leader replies to this client again.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::{Client, lock};
 use crate::admin::ADMIN_TIMEOUT_MAX;
@@ -9,6 +10,24 @@ use crate::client::refresh::addresses;
 use crate::types::ClusterId;
 
 impl Client {
+    /// Asks once, in the background, for the cluster of an endpoint that has replied. A client with one endpoint does
+    /// not delay its first request for that. But the endpoint may be a tunnel that later leads to another cluster.
+    pub(super) fn learn_cluster(&self, endpoint: &Endpoint) {
+        let core = &self.core;
+        let is_needed = !core.cluster.initialized() && !core.env.caller.finds_leader();
+        if is_needed && !core.has_asked_for_cluster.swap(true, Relaxed) {
+            let call = core.env.caller.brief_status(endpoint.as_str(), ADMIN_TIMEOUT_MAX);
+            let core = Arc::clone(core);
+            // After a failure, the next update of the members finds the cluster.
+            let learn = async move {
+                if let Ok(status) = call.await {
+                    core.is_of_cluster(&status);
+                }
+            };
+            self.core.env.spawn.spawn("client cluster", Box::pin(learn));
+        }
+    }
+
     /// Updates the list of members in the background, from the status of the node at `endpoint`. The list of a node
     /// that leads no partition may be outdated.
     pub(super) fn refresh_members(&self, endpoint: &Endpoint, is_leader: bool) {
