@@ -57,6 +57,9 @@ pub trait Caller: AdminCaller {
     fn finds_leader(&self) -> bool {
         false
     }
+    /// Sends later calls for `endpoint` over a new connection, which a load balancer may give to another node. Calls in
+    /// progress continue. A transport may ignore this.
+    fn reconnect(&self, _endpoint: &str) {}
     /// Tells `listener` of each forced release that a node reports, as long as it exists. A transport may do without
     /// this: then the client finds out with its next renewal.
     fn on_forced_release(&self, _listener: Weak<dyn OnForcedRelease>) {}

@@ -171,6 +171,10 @@ impl Caller for GrpcCaller {
         Box::pin(trace::poll_in(trace, call).inspect(|result| span.end(result)))
     }
 
+    fn reconnect(&self, endpoint: &str) {
+        self.connection(endpoint).replace_stream();
+    }
+
     fn on_forced_release(&self, listener: Weak<dyn OnForcedRelease>) {
         self.listeners.add(listener);
     }

@@ -112,6 +112,17 @@ impl Router {
         error.is_reply() || known.is_some_and(|known| known.given || known.has_replied)
     }
 
+    /// Whether a new connection to `endpoint` may help after `error`. If it is a load balancer, the old one stays with
+    /// one node, also if that node is cut off from its peers, or belongs to another cluster.
+    pub fn needs_new_connection(&self, endpoint: &Endpoint, error: &CallError) -> bool {
+        let is_useless_node = match error {
+            CallError::Request(RequestError::NotLeader(refusal)) => refusal.leader.is_none(),
+            error => matches!(error, CallError::Request(RequestError::OtherCluster(_))),
+        };
+        let may_be_balancer = |known: &Known| known.given && (known.replaced || self.revision == 0);
+        is_useless_node && self.place(endpoint).is_some_and(|at| may_be_balancer(&self.known[at]))
+    }
+
     /// Requests without a known leader begin at the earliest endpoint in the list that has replied.
     pub fn start_at_first(&mut self, has_replied: impl Fn(&Endpoint) -> bool) {
         let first = self.known.iter().position(|known| has_replied(&known.endpoint));

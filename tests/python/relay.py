@@ -14,16 +14,16 @@ class Relay:
 
     def __init__(self, address, target):
         self.marker, self.release, self.disconnects = None, threading.Event(), False
-        self.has_reacted = threading.Event()
+        self.target, self.has_reacted = target, threading.Event()
         self.listener = socket.create_server(("127.0.0.1", int(address.split(":")[1])))
-        threading.Thread(target=self.accept, args=[tuple(target.split(":"))], daemon=True).start()
+        threading.Thread(target=self.accept, daemon=True).start()
 
-    def accept(self, target):
+    def accept(self):
         with contextlib.suppress(OSError):
             while True:
                 caller, _ = self.listener.accept()
                 with contextlib.suppress(ConnectionError):
-                    node, is_silent = socket.create_connection(target), threading.Event()
+                    node, is_silent = socket.create_connection(tuple(self.target.split(":"))), threading.Event()
                     for direction in self.pass_requests, self.pass_replies:
                         threading.Thread(target=direction, args=[caller, node, is_silent], daemon=True).start()
 

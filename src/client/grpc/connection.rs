@@ -34,6 +34,8 @@ use pb::lock_service_client::LockServiceClient;
 
 /// How long calls get the error of a failed connection attempt instead of a new attempt.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
+/// A stream that still works is replaced at most once in this time.
+const REPLACE_INTERVAL: Duration = Duration::from_secs(1);
 /// After this time without data, a client sends a keep-alive ping.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Without a reply to the ping within this time, the connection is closed.
@@ -51,6 +53,7 @@ pub struct Connection {
     listeners: Arc<Listeners>,
     live: Mutex<Option<Arc<Pipeline>>>,
     last_attempt: Mutex<Option<Attempt>>,
+    last_replacement: Mutex<Option<Duration>>,
 }
 
 /// An attempt to connect, which runs in its own task.
@@ -86,6 +89,7 @@ impl Connection {
             listeners: Arc::clone(&caller.listeners),
             live: Mutex::default(),
             last_attempt: Mutex::default(),
+            last_replacement: Mutex::default(),
         }
     }
 
@@ -237,6 +241,16 @@ impl Connection {
         Attempt {
             began: self.clock.now(),
             end,
+        }
+    }
+
+    /// Makes the next call open a new stream. The old one closes after its last call.
+    pub fn replace_stream(&self) {
+        let now = self.clock.now();
+        let mut last = self.last_replacement.lock().unwrap_or_else(PoisonError::into_inner);
+        if last.is_none_or(|last| now >= last + REPLACE_INTERVAL) {
+            *last = Some(now);
+            *self.live.lock().unwrap_or_else(PoisonError::into_inner) = None;
         }
     }
 

@@ -3,7 +3,7 @@
 use super::*;
 use crate::error::NotLeader;
 use crate::lock::Query;
-use crate::types::{NodeId, PartitionId, Resource, Term};
+use crate::types::{ClusterId, NodeId, PartitionId, Resource, Term};
 
 fn endpoint(text: &str) -> Endpoint {
     Endpoint::parse(text).unwrap()
@@ -307,4 +307,24 @@ fn a_learned_endpoint_has_a_vote_on_the_credentials_only_if_it_was_reached() {
     // Symptom: a client with a revoked token tried for ever, because its only configured endpoint was down.
     let wrong_token = Denied::Unauthenticated("wrong token".to_owned());
     assert_eq!(votes(CallError::Request(wrong_token.into())), [true; 3]);
+}
+
+/// Symptom: a holder lost its lock, because its stream through a load balancer stayed with a node that was cut off.
+#[test]
+fn only_an_endpoint_that_may_be_a_load_balancer_gets_a_new_connection() {
+    let mut router = router(&["balancer:1", "a:1"]);
+    let needs =
+        |router: &Router, error| ["balancer:1", "a:1"].map(|name| router.needs_new_connection(&endpoint(name), error));
+    let (cut_off, follower, silent) = (not_leader(1, None), not_leader(1, Some("b:1")), lost());
+    assert_eq!(needs(&router, &cut_off), [true, true]);
+    router.update_members(1, ["a:1", "b:1"].into_iter());
+    let stranger = RequestError::OtherCluster(ClusterId(9)).into();
+    for (error, expected) in [
+        (&cut_off, true),
+        (&stranger, true),
+        (&follower, false),
+        (&silent, false),
+    ] {
+        assert_eq!(needs(&router, error), [expected, false], "{error}");
+    }
 }

@@ -1,0 +1,37 @@
+"""A client whose only endpoint is a tunnel, which chooses a node for each new connection."""
+
+import os
+import subprocess
+
+from nodes import LONG_MS, TIMEOUT, Cluster, environment, free_address, poll
+from relay import Relay
+
+
+def test_a_waiter_refuses_another_cluster_and_connects_again_to_find_its_own(tmp_path, threads):
+    """Symptoms: the waiter ran its command in the other cluster. With --cluster, it stayed with the wrong node."""
+    # The client cannot reach the node at this address.
+    hidden = ["--advertise", free_address()]
+    (tmp_path / "other").mkdir()
+    with Cluster(tmp_path, hidden) as own, Cluster(tmp_path / "other", []) as other:
+        [node], [stranger], address = own.nodes, other.nodes, free_address()
+        tunnel, lock = Relay(address, node.address), {"resource": "a", "ttl_ms": LONG_MS}
+        node.post("/v1/lock", **lock, owner="first")
+        second = threads.submit(node.post, "/v1/lock", **lock, owner="second", wait_ms=LONG_MS)
+        poll(lambda: node.waiters("a"))
+        command = [os.environ["KAPU_BINARY"], "lock", "a", "--wait=forever", "--endpoints", address, "--", "true"]
+        with tunnel.listener, subprocess.Popen(command, stderr=subprocess.PIPE, env=environment()) as waiter:
+            try:
+                assert b"number 2 in line" in threads.submit(waiter.stderr.readline).result(TIMEOUT)
+                node.post("/v1/unlock", resource="a", owner="first")
+                assert second.result(TIMEOUT).ok
+                assert b"next in line" in threads.submit(waiter.stderr.readline).result(TIMEOUT)
+                tunnel.target = stranger.address
+                node.kill()
+                stranger.logs("refusing a call for another cluster")
+                assert waiter.poll() is None
+                tunnel.target = node.address
+                own.heal()
+                node.post("/v1/unlock", resource="a", owner="second")
+                assert waiter.wait(TIMEOUT) == 0
+            finally:
+                waiter.kill()
