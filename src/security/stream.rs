@@ -19,19 +19,33 @@ use crate::limits;
 
 /// The first error of TLS on a connection. The HTTP libraries above it would report only that it was closed.
 #[derive(Clone, Default)]
-pub struct TlsFailure(Arc<OnceLock<String>>);
+pub struct TlsFailure(Arc<OnceLock<Failure>>);
+
+struct Failure {
+    text: String,
+    is_refusal: bool,
+}
 
 impl TlsFailure {
     pub fn get(&self) -> Option<&String> {
-        self.0.get()
+        self.0.get().map(|failure| &failure.text)
+    }
+
+    /// Whether the other side has refused this one, and not the other way round.
+    pub fn is_refusal(&self) -> bool {
+        self.0.get().is_some_and(|failure| failure.is_refusal)
     }
 
     /// Keeps an error if it comes from TLS, and returns it in plain words.
     fn record(&self, error: io::Error) -> io::Error {
-        let Some(text) = error.get_ref().and_then(|inner| inner.downcast_ref()).map(explain) else {
+        let Some(cause) = error.get_ref().and_then(|inner| inner.downcast_ref()) else {
             return error;
         };
-        self.0.get_or_init(|| text.clone());
+        let (text, is_refusal) = (explain(cause), matches!(cause, rustls::Error::AlertReceived(_)));
+        self.0.get_or_init(|| Failure {
+            text: text.clone(),
+            is_refusal,
+        });
         io::Error::new(io::ErrorKind::PermissionDenied, text)
     }
 }

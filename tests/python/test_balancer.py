@@ -147,9 +147,12 @@ def test_with_tls_a_caller_needs_its_own_token_and_a_revoked_node_gets_no_calls(
         assert poll(lambda: probe(url, **user.options)) == 503
 
 
-def test_a_watch_continues_after_a_restart_of_a_balancer_with_tls(secure, threads):
-    """Symptom: the client tried the nodes, whose certificates are not those of the balancer, and ended with 77."""
+@pytest.mark.parametrize("fault", ["down", "wrong certificate"])
+def test_a_watch_continues_after_a_fault_of_a_balancer_with_tls(secure, threads, fault):
+    """Symptom: the client ended with 77. If the balancer was down, it tried the nodes, which have another CA."""
     cluster, address, text, user = secure
+    wrong = "".join((cluster.certs / "node-1" / name).read_text() for name in ("tls.crt", "tls.key"))
+    (cluster.certs / "WRONG").write_text(wrong)
     command = [os.environ["KAPU_BINARY"], "watch", "a", "--output=json", "--endpoints", address]
     command += ["--tls-dir", user.folder, "--tls-node-name", "balancer.test"]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "env": environment(KAPU_TOKEN=user.token)}
@@ -159,8 +162,9 @@ def test_a_watch_continues_after_a_restart_of_a_balancer_with_tls(secure, thread
             watcher = stack.enter_context(subprocess.Popen(command, **pipes))
             stack.callback(watcher.kill)
             assert b"watching" in threads.submit(watcher.stderr.readline).result(TIMEOUT)
-        trouble = threads.submit(watcher.stderr.readline).result(TIMEOUT)
-        assert b"TLS" not in trouble
+        with contextlib.nullcontext() if fault == "down" else haproxy(cluster.certs, text.replace("FILE", "WRONG")):
+            trouble = threads.submit(watcher.stderr.readline).result(TIMEOUT)
+        assert b"still trying" in trouble and (b"TLS" in trouble) == (fault != "down")
         with haproxy(cluster.certs, text):
             assert cluster.admin.post(cluster.nodes[0], "/v1/lock", resource="a", owner="a", ttl_ms=LONG_MS).ok
             assert b"granted" in threads.submit(watcher.stdout.readline).result(TIMEOUT)

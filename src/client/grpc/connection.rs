@@ -6,6 +6,7 @@
 //! An attempt outlives its calls. If thousands of clients connect at once, a TLS handshake takes longer than a call
 //! waits; if they all started again, none would ever complete.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -54,6 +55,7 @@ pub struct Connection {
     live: Mutex<Option<Arc<Pipeline>>>,
     last_attempt: Mutex<Option<Attempt>>,
     last_replacement: Mutex<Option<Duration>>,
+    was_open: AtomicBool,
 }
 
 /// An attempt to connect, which runs in its own task.
@@ -90,6 +92,7 @@ impl Connection {
             live: Mutex::default(),
             last_attempt: Mutex::default(),
             last_replacement: Mutex::default(),
+            was_open: AtomicBool::new(false),
         }
     }
 
@@ -280,7 +283,12 @@ impl Connection {
             pipeline = self.connect(&failure) => pipeline,
             () = self.clock.sleep(timeout) => Err(Status::unavailable("it does not answer")),
         };
+        let was_open = self.was_open.fetch_or(pipeline.is_ok(), Ordering::Relaxed);
         pipeline.map_err(|status| match (failure.get(), status.code()) {
+            // Our settings were right before. So the other side has a fault, which its operator can repair.
+            (Some(reason), _) if was_open && !failure.is_refusal() => {
+                self.unreachable(format!("TLS has worked before, but now fails: {reason}"))
+            }
             (Some(reason), _) => CallError::tls_failure(reason),
             (None, Code::Unauthenticated) => unauthenticated(status.message().to_owned()),
             (None, _) => self.unreachable(status.message().to_owned()),
