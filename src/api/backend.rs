@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 use crate::admin::{AdminReply, AdminRequest};
 use crate::clock::BoxFuture;
 use crate::error::{AdminError, NotLeader, RequestError};
 use crate::lock::{Outcome, Request};
-use crate::service::{Forwarder, LockHandle, OutcomeCallback};
+use crate::service::{CallContext, Forwarder, LockHandle, OutcomeCallback};
 use crate::status::NodeStatus;
 use crate::types::{ClusterId, PartitionId, Term};
 
@@ -20,13 +20,12 @@ pub trait Backend: Send + Sync + 'static {
     /// Executes or refuses a request at this node, for a client that waits for `timeout` from now. Never blocks.
     /// `reply` is called exactly once, on any thread, possibly before this returns.
     fn submit_locally(&self, request: Request, timeout: Duration, reply: OutcomeCallback);
-    /// Executes a request at its leader. By default, only if that is this node. `leader_wait_permits` is as for
-    /// [`Forwarder::request_with_permits`].
+    /// Executes a request at its leader. By default, only if that is this node.
     fn request<'a>(
         &'a self,
         request: Request,
         timeout: Duration,
-        _leader_wait_permits: Option<&'a Semaphore>,
+        _call: CallContext<'a>,
     ) -> BoxFuture<'a, Result<Outcome, RequestError>> {
         let (sender, result) = oneshot::channel();
         self.submit_locally(request, timeout, Box::new(|result| drop(sender.send(result))));
@@ -40,9 +39,9 @@ pub trait Backend: Send + Sync + 'static {
     fn knows_leader(&self, _partition: PartitionId) -> bool {
         true
     }
-    /// As [`Forwarder::outlast_lost_requests`]. A backend that does not forward loses no requests.
-    fn outlast_lost_requests(&self, _partition: PartitionId) -> BoxFuture<'static, bool> {
-        Box::pin(async { false })
+    /// The term of the leader of a partition, if the node knows a leader and forwards requests.
+    fn leader_term(&self, _partition: PartitionId) -> Option<Term> {
+        None
     }
     /// The recent requests per second in each partition.
     fn loads(&self) -> Vec<u64> {
@@ -125,9 +124,9 @@ impl Backend for Forwarder {
         &'a self,
         request: Request,
         timeout: Duration,
-        leader_wait_permits: Option<&'a Semaphore>,
+        call: CallContext<'a>,
     ) -> BoxFuture<'a, Result<Outcome, RequestError>> {
-        Box::pin(self.request_with_permits(request, timeout, leader_wait_permits))
+        Box::pin(self.request_in(request, timeout, call))
     }
 
     fn leader_address(&self, partition: PartitionId) -> Option<String> {
@@ -138,9 +137,8 @@ impl Backend for Forwarder {
         self.own().node().leader(partition).is_some()
     }
 
-    fn outlast_lost_requests(&self, partition: PartitionId) -> BoxFuture<'static, bool> {
-        let forwarder = self.clone();
-        Box::pin(async move { forwarder.outlast_lost_requests(partition).await })
+    fn leader_term(&self, partition: PartitionId) -> Option<Term> {
+        Some(self.own().node().not_leader_for_peer(partition).leader?.term)
     }
 
     fn check_cluster(&self, cluster: ClusterId) -> Result<(), RequestError> {

@@ -26,7 +26,7 @@ use crate::error::{AdminError, CallError, Denied, RequestError};
 use crate::lock::{Command, ForcedRelease, HoldId, Outcome, Request};
 use crate::security::Access;
 use crate::server::ConnectionState;
-use crate::service::{OutcomeCallback, TIMEOUT_DEFAULT};
+use crate::service::{CallContext, LateRequests, OutcomeCallback, TIMEOUT_DEFAULT};
 use crate::status::NodeStatus;
 use crate::trace;
 use crate::types::{ClusterId, Identity, NodeId, PartitionId, Resource, Term};
@@ -34,6 +34,9 @@ use crate::wire::timeout_for_node;
 
 /// The header or metadata with the client address of the leader.
 pub const LEADER_KEY: &str = "kapu-leader-address";
+
+/// How often a call with late requests looks for a new leader.
+const TERM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The replies of a gRPC stream.
 pub type Replies<T> = BoxStream<'static, Result<T, Status>>;
@@ -49,6 +52,8 @@ pub struct Entrance {
     pub timeout: Duration,
     /// For a stream: one permit for each of its requests that may wait for a leader.
     pub leader_wait_permits: Option<Arc<Semaphore>>,
+    /// For a call whose proxy must wait for them.
+    pub late_requests: Option<Arc<LateRequests>>,
 }
 
 /// An outcome, and where to send the next request for its partition.
@@ -75,6 +80,7 @@ impl Entrance {
             connection,
             timeout: TIMEOUT_DEFAULT,
             leader_wait_permits: None,
+            late_requests: None,
         }
     }
 
@@ -147,13 +153,6 @@ impl Entrance {
 
     pub fn knows_leader(&self, partition: PartitionId) -> bool {
         self.port.backend.knows_leader(partition)
-    }
-
-    /// As [`super::Backend::outlast_lost_requests`], for the partition of a lock. `None` if the node stops.
-    pub async fn outlast_lost_requests(&self, name: &Resource) -> Option<bool> {
-        let port = &*self.port;
-        let wait = port.backend.outlast_lost_requests(name.partition(port.partitions));
-        port.stop.run_until_cancelled(wait).await
     }
 
     pub fn loads(&self) -> Vec<u64> {
@@ -309,11 +308,8 @@ impl Entrance {
     pub async fn request_uncounted(&self, request: Request, timeout: Duration) -> Result<Outcome, RequestError> {
         let request = self.principal.authorize(request)?;
         let follow_up = self.follow_up_of(&request);
-        let (is_watch, permits) = (
-            matches!(request, Request::Watch(_)),
-            self.leader_wait_permits.as_deref(),
-        );
-        let mut reply = self.port.backend.request(request, timeout, permits);
+        let is_watch = matches!(request, Request::Watch(_));
+        let mut reply = self.port.backend.request(request, timeout, self.context());
         if is_watch {
             reply = self.port.wake_queue().throttle(reply);
         }
@@ -328,7 +324,14 @@ impl Entrance {
     /// permission and records no metrics. A client that has lost the permission would otherwise get the lock.
     async fn withdraw(&self, request: Request, timeout: Duration) -> Result<Outcome, RequestError> {
         let request = request.with_identity(&self.identity());
-        self.port.backend.request(request, timeout, None).await
+        self.port.backend.request(request, timeout, self.context()).await
+    }
+
+    fn context(&self) -> CallContext<'_> {
+        CallContext {
+            leader_wait_permits: self.leader_wait_permits.as_deref(),
+            late_requests: self.late_requests.as_deref(),
+        }
     }
 
     fn follow_up_of(&self, request: &Request) -> Option<FollowUp> {
@@ -388,6 +391,21 @@ impl AdminCaller for ProxyCaller {
 impl Caller for ProxyCaller {
     fn finds_leader(&self) -> bool {
         true
+    }
+
+    fn late_requests(&self) -> Option<BoxFuture<'static, ()>> {
+        let port = Arc::clone(&self.0.port);
+        let late = self
+            .0
+            .late_requests
+            .as_ref()?
+            .recent(self.0.clock().now_with_suspend())?;
+        Some(Box::pin(async move {
+            let clock = &port.options.clock;
+            while late.can_take_effect(clock.now_with_suspend(), port.backend.leader_term(late.partition)) {
+                clock.sleep(TERM_CHECK_INTERVAL).await;
+            }
+        }))
     }
 
     fn call(

@@ -57,6 +57,11 @@ pub trait Caller: AdminCaller {
     fn finds_leader(&self) -> bool {
         false
     }
+    /// If an attempt has got no reply lately: a future that completes when it cannot take effect any more. Only the
+    /// transport of a proxy can know that.
+    fn late_requests(&self) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
     /// Sends later calls for `endpoint` over a new connection, which a load balancer may give to another node. Calls in
     /// progress continue. A transport may ignore this.
     fn reconnect(&self, _endpoint: &str) {}

@@ -23,9 +23,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
-use super::lost::LostRequests;
 use super::unreachable::UnreachableNodes;
-use super::{LockHandle, keep_alive};
+use super::{LateRequests, LockHandle, keep_alive};
 use crate::admin::{ADMIN_TIMEOUT_MAX, AdminReply, AdminRequest, BackupStep};
 use crate::client::{CallOptions, Caller};
 use crate::clock::Clock;
@@ -52,6 +51,16 @@ const ADMIN_TIMEOUT: Duration = ADMIN_TIMEOUT_MAX.saturating_sub(Duration::from_
 
 const LOST: RequestError = RequestError::Unknown("the leader has not replied to this node");
 
+/// What the requests of one call or stream share.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CallContext<'a> {
+    /// A request needs one of these to wait for a leader that is missing or cannot be reached. Without one, the error
+    /// is `NotLeader` at once, or `Unknown` if the leader is lost during an attempt.
+    pub leader_wait_permits: Option<&'a Semaphore>,
+    /// Gets the attempts without a reply.
+    pub late_requests: Option<&'a LateRequests>,
+}
+
 /// Executes requests at their leaders. Cheap to clone.
 #[derive(Clone)]
 pub struct Forwarder(Arc<Inner>);
@@ -71,7 +80,6 @@ struct Inner {
     /// One for each partition, used while this node leads it. `client/grpc/window.rs` has a limit for other leaders.
     own_leaves: Vec<Semaphore>,
     unreachable: Mutex<UnreachableNodes>,
-    lost: LostRequests,
     cannot_forward: RareWarning,
 }
 
@@ -91,7 +99,6 @@ impl Forwarder {
             renewing: Semaphore::new(limits::FORWARDED_REQUESTS_MAX),
             own_leaves: own_leaves.collect(),
             unreachable: Mutex::default(),
-            lost: LostRequests::default(),
             cannot_forward: RareWarning::default(),
         }))
     }
@@ -110,16 +117,15 @@ impl Forwarder {
     /// # Errors
     /// [`RequestError::NotLeader`] if no leader was reached in time, or the error of the leader.
     pub async fn request(&self, request: Request, timeout: Duration) -> Result<Outcome, RequestError> {
-        self.request_with_permits(request, timeout, None).await
+        self.request_in(request, timeout, CallContext::default()).await
     }
 
-    /// The same, but the request needs one of `leader_wait_permits` to wait for a leader that is missing or cannot be
-    /// reached. Without one, the error is `NotLeader` at once, or `Unknown` if the leader is lost during an attempt.
-    pub(crate) async fn request_with_permits(
+    /// The same for a request that belongs to a call or a stream.
+    pub(crate) async fn request_in(
         &self,
         request: Request,
         timeout: Duration,
-        leader_wait_permits: Option<&Semaphore>,
+        call: CallContext<'_>,
     ) -> Result<Outcome, RequestError> {
         let _slot = self.admit(&request)?;
         let timeout = match request {
@@ -133,9 +139,7 @@ impl Forwarder {
                 let (sender, result) = oneshot::channel();
                 let reply = Box::new(move |result| drop(sender.send(result)));
                 let parts = keep_alive::split(holds, (ttl_ms, by), self.node().partitions(), reply);
-                let parts: Vec<_> = parts
-                    .map(|part| self.renew(part, deadline, leader_wait_permits))
-                    .collect();
+                let parts: Vec<_> = parts.map(|part| self.renew(part, deadline, call)).collect();
                 join_all(parts).await;
                 result.await.unwrap_or(Err(LOST))
             }
@@ -145,25 +149,12 @@ impl Forwarder {
                     leave: Some(wanted.leave()),
                     deadline,
                 };
-                let result = self.at_leader(&request, deadline, leader_wait_permits).await;
+                let result = self.at_leader(&request, deadline, call).await;
                 place.leave = None;
                 result
             }
-            request => self.at_leader(&request, deadline, leader_wait_permits).await,
+            request => self.at_leader(&request, deadline, call).await,
         }
-    }
-
-    /// Waits until the requests of sessions that were lost so far cannot take effect any more. Returns whether there
-    /// were any lately; they may have taken effect by now.
-    pub async fn outlast_lost_requests(&self, partition: PartitionId) -> bool {
-        let Some(risk) = self.0.lost.risk(partition, self.now()) else {
-            return false;
-        };
-        let leader_term = || Some(self.node().not_leader_for_peer(partition).leader?.term);
-        while risk.lasts(self.now(), leader_term()) {
-            self.0.clock.sleep(LEADER_CHECK_INTERVAL).await;
-        }
-        true
     }
 
     fn admit(&self, request: &Request) -> Result<SemaphorePermit<'_>, Overloaded> {
@@ -181,17 +172,9 @@ impl Forwarder {
 
     /// Renews the holds of one partition. It has half of the time, so that a partition without a leader does not delay
     /// the reply for the others until the client has given up.
-    async fn renew(
-        &self,
-        (_, command, reply): keep_alive::Part,
-        deadline: Duration,
-        leader_wait_permits: Option<&Semaphore>,
-    ) {
+    async fn renew(&self, (_, command, reply): keep_alive::Part, deadline: Duration, call: CallContext<'_>) {
         let deadline = deadline - self.left(deadline) / 2;
-        reply(
-            self.at_leader(&Request::Command(command), deadline, leader_wait_permits)
-                .await,
-        );
+        reply(self.at_leader(&Request::Command(command), deadline, call).await);
     }
 
     /// Sends the `Leave` of a client that has gone, until one attempt has an outcome. A late copy never ends a hold. At
@@ -201,7 +184,7 @@ impl Forwarder {
         let request = Request::Command(leave);
         // The slot limits the number of these tasks.
         let Ok(_slot) = self.admit(&request) else { return };
-        while let Err(error) = self.at_leader(&request, deadline, None).await
+        while let Err(error) = self.at_leader(&request, deadline, CallContext::default()).await
             && error.is_retryable()
             && self.left(deadline) > 2 * PAUSE_MAX
             && !self.node().is_stopping()
@@ -215,7 +198,7 @@ impl Forwarder {
         &self,
         request: &Request,
         deadline: Duration,
-        leader_wait_permits: Option<&Semaphore>,
+        call: CallContext<'_>,
     ) -> Result<Outcome, RequestError> {
         let partitions = self.node().partitions();
         let partition = request.partition(partitions);
@@ -226,7 +209,7 @@ impl Forwarder {
         let cluster = self.node().cluster().ok_or_else(|| self.no_leader(partition))?;
         let (mut hint, mut pause, mut has_retried_at_once) = (None, PAUSE_MIN, false);
         let mut permit = LeaderWaitPermit {
-            pool: leader_wait_permits,
+            pool: call.leader_wait_permits,
             taken: None,
         };
         loop {
@@ -240,13 +223,15 @@ impl Forwarder {
                 let result = tokio::select! {
                     biased;
                     result = self.attempt(leader, options, request, self.left(deadline)) => result,
+                    // Only for Kahuna's batches, which keep no late requests.
                     () = self.wait_for_lost_leader(partition, &mut permit) => return Err(LOST),
                 };
                 match result {
                     Err(RequestError::NotLeader(refusal)) => hint = refusal.leader,
                     Err(RequestError::Unknown(_)) if !matches!(request, Request::Command(_)) => {}
                     Err(error) if error == LOST => {
-                        self.0.lost.record(request, partition, term, self.now());
+                        call.late_requests
+                            .inspect(|late| late.record(partition, term, self.now()));
                         return Err(error);
                     }
                     result => return result,

@@ -7,8 +7,8 @@ mod audit;
 mod forward;
 mod handle;
 mod keep_alive;
+mod late;
 mod limit_warnings;
-mod lost;
 mod machine;
 mod metrics;
 mod owners;
@@ -19,8 +19,9 @@ mod unreachable;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-pub use forward::{Forwarder, TIMEOUT_DEFAULT};
+pub use forward::{CallContext, Forwarder, TIMEOUT_DEFAULT};
 pub use handle::{LockHandle, OutcomeCallback};
+pub use late::LateRequests;
 
 use crate::config::NodeConfig;
 use crate::env::Env;

@@ -1,6 +1,8 @@
 """A forwarded request that the network delays, while Raft's connections work."""
 
 import contextlib
+import http.client
+import json
 import queue
 
 import grpc
@@ -78,6 +80,24 @@ def test_a_late_waiter_of_a_session_does_not_get_the_lock_after_the_reply_busy(r
     assert relay.has_reacted.wait(TIMEOUT)
     leader.post("/v1/unlock", resource=name, owner="b")
     assert leader.holder(name) is None
+
+
+def test_a_late_waiter_of_a_session_leaves_the_line_after_its_caller_has_gone(relayed, name):
+    """Symptom: the node sent its only `Leave` before the late request had arrived."""
+    follower, leader, relay = relayed
+    session = ".session/0/s"
+    for resource in name, session:
+        leader.post("/v1/lock", resource=resource, owner="b", ttl_ms=LONG_MS)
+    relay.marker = LockRequest(resource=name, owner=session.encode(), ttl_ms=15_000).SerializeToString()
+    relay.disconnects = True
+    with contextlib.closing(http.client.HTTPConnection(follower.address)) as caller:
+        body = {"resource": name, "owner": session, "ttl_ms": LONG_MS, "wait_ms": LONG_MS}
+        caller.request("POST", "/v1/lock", json.dumps(body))
+        poll(lambda: relay.marker is None and leader.waiters(name))
+    poll(lambda: not leader.waiters(name))
+    relay.release.set()
+    assert relay.has_reacted.wait(TIMEOUT)
+    poll(lambda: not leader.waiters(name))
 
 
 def test_a_limit_is_no_definite_refusal_for_a_session_after_a_lost_request(tmp_path, name, threads):

@@ -2,6 +2,7 @@
 //!
 //! A `u64` is described as `int64`: generators of clients use 32 bits for each format that they do not know.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Extension;
@@ -12,11 +13,9 @@ use utoipa::ToSchema;
 use super::extract::{int64, whole_ms};
 use super::problem::{Kind, Problem};
 use super::{Json, Node, answer, respond};
-use crate::api::Entrance;
 use crate::client::ClientError;
-use crate::client::proxy::STOPPING;
 use crate::clock::millis;
-use crate::lock::{Acquire, Holder, Outcome, Request};
+use crate::lock::{Acquire, Holder, Outcome};
 use crate::types::Identity;
 use crate::wire::pb;
 
@@ -73,7 +72,7 @@ struct Locked {
     (status = OK, body = Locked),
     (status = LOCKED, description = "The lock is busy", body = Problem, content_type = "application/problem+json"),
 ))]
-pub async fn lock(Extension(entrance): Node, Json(body): Json<Lock>) -> Result<Response, Problem> {
+pub async fn lock(Extension(mut entrance): Node, Json(body): Json<Lock>) -> Result<Response, Problem> {
     let wanted = Acquire::try_from(pb::LockRequest {
         resource: body.resource,
         owner: body.owner.into(),
@@ -83,13 +82,21 @@ pub async fn lock(Extension(entrance): Node, Json(body): Json<Lock>) -> Result<R
         info: body.info,
         lock_delay_ms: body.lock_delay_ms,
     })?;
+    // A late request gives other owners only a short lease, so their replies need not wait for it.
+    entrance.late_requests = wanted.owner.session().map(|_| Arc::default());
     let try_lock = || entrance.request(wanted.clone().into(), entrance.timeout);
     let (start, mut waited_ms) = (entrance.clock().now(), 0);
     let mut answered = try_lock().await?;
     // The lease of the place may end between the turn and the next request.
     while waited_ms < body.wait_ms && matches!(answered.outcome, Outcome::Busy(_) | Outcome::Paused { .. }) {
         // From here on, the owner may get the lock although a request fails.
-        wait_for_turn(&entrance, &wanted, Duration::from_millis(body.wait_ms - waited_ms)).await?;
+        let proxy = entrance.proxy();
+        let left = Duration::from_millis(body.wait_ms - waited_ms);
+        let turn = proxy.wait_for_turn(&wanted, left);
+        turn.await.map_err(|error| match error {
+            ClientError::Full(_) | ClientError::NotNow(_) => error.into(),
+            error => Problem::new(Kind::Unknown, error),
+        })?;
         waited_ms = millis(entrance.clock().now() - start);
         answered = try_lock().await.map_err(|error| Problem::new(Kind::Unknown, error))?;
     }
@@ -108,26 +115,6 @@ pub async fn lock(Extension(entrance): Node, Json(body): Json<Lock>) -> Result<R
         Outcome::Busy(holder) => Err(busy(holder, &wanted, &entrance.identity())),
         other => Err(other.into()),
     }))
-}
-
-/// Waits in the line. A session also waits until its lost requests cannot take the lock any more.
-///
-/// The node cannot release such a lock later, as it does for a lease of etcd: the caller may use its acquisition again.
-async fn wait_for_turn(entrance: &Entrance, wanted: &Acquire, time: Duration) -> Result<(), Problem> {
-    let (proxy, unknown) = (entrance.proxy(), |error| Problem::new(Kind::Unknown, error));
-    let turn = match proxy.wait_for_turn(wanted, time).await {
-        turn @ (Ok(()) | Err(ClientError::Full(_) | ClientError::NotNow(_))) => turn,
-        Err(error) => return Err(unknown(error)),
-    };
-    if wanted.owner.session().is_some() {
-        let has_lost_requests = entrance.outlast_lost_requests(&wanted.resource).await;
-        if has_lost_requests.ok_or_else(|| Problem::new(Kind::Unknown, STOPPING))? {
-            // One of them may have joined the line, or even got the lock. So a refusal is not definite.
-            let left = proxy.client().request(Request::Command(wanted.leave())).await;
-            return left.and(turn).map_err(unknown);
-        }
-    }
-    Ok(turn?)
 }
 
 /// Adds the reason if the caller may have expected to get the lock although `holder` has it.

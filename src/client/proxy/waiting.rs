@@ -1,5 +1,6 @@
 //! Keeps the place of another client in a line, and gives it up when that client has gone.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
@@ -25,8 +26,8 @@ const GIVE_UP_MAX: Duration = Duration::from_mins(10);
 pub const LATE_MAX: Duration = Duration::from_secs(15);
 const _: () = assert!(2 * limits::PEER_PING_INTERVAL.as_secs() + ATTEMPT_MAX.as_secs() < LATE_MAX.as_secs());
 
-/// A place in a line. Dropping it sends the command that gives it up. If a request is in progress, the forwarder also
-/// sends a `Leave`.
+/// A place in a line. Dropping it sends the command that gives it up, and again after any late requests. If a request
+/// is in progress, the forwarder also sends a `Leave`.
 pub(super) struct Place {
     proxy: Proxy,
     give_up: Option<(Command, OwnedSemaphorePermit)>,
@@ -76,13 +77,24 @@ impl Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        if let Some(give_up) = self.give_up.take() {
-            let command = move || {
-                // The place counts towards the limit until this closure is dropped.
-                let (command, _permit) = &give_up;
-                command.clone()
+        let Some(give_up) = self.give_up.take().map(Arc::new) else {
+            return;
+        };
+        // The place counts towards the limit until all copies of this closure are dropped.
+        let command = move || Command::clone(&give_up.0);
+        let (proxy, retry_for) = (&self.proxy, self.retry_for);
+        proxy.client.finish_in_background(command.clone(), retry_for);
+        if let Some(expiry) = proxy.client.env().caller.late_requests() {
+            let (client, stop) = (proxy.client.clone(), proxy.stop.clone());
+            let again = async move {
+                stop.run_until_cancelled(expiry).await;
+                client.finish_in_background(command, retry_for);
             };
-            self.proxy.client.finish_in_background(command, self.retry_for);
+            proxy
+                .client
+                .env()
+                .spawn
+                .spawn("leave after late requests", Box::pin(again));
         }
     }
 }
@@ -91,6 +103,9 @@ impl Proxy {
     /// Waits in the line until `wanted` has the lock, or until `time` is over. With `Ok`, `wanted` has left the line,
     /// and may hold the lock with a shorter lease. The caller then sends `wanted` again, to get the result and the
     /// whole lease.
+    ///
+    /// This also waits for the [late requests](crate::client::Caller::late_requests) of the call. For etcd, the node
+    /// releases a lock that such a request has taken. That is not safe here: the caller may reuse its acquisition.
     ///
     /// # Errors
     /// [`ClientError`] if a limit is reached, or if the cluster does not reply. `wanted` may hold the lock all the
@@ -106,7 +121,7 @@ impl Proxy {
         };
         let place = self.place(wanted.leave(), retry_for)?;
         // All attempts must expire before the `Leave` below times out. Otherwise one that is delayed in the same
-        // connection could take the lock after this call has returned. For other connections, see `service/lost.rs`.
+        // connection could take the lock after this call has returned.
         let until = self
             .client
             .now()
@@ -125,15 +140,35 @@ impl Proxy {
             // After a stall of this node, `waiting` has a timeout error. So the end of the wait comes first.
             () = self.client.env().clock.sleep(time) => {
                 self.client.request(Request::Command(wanted.leave())).await?;
+                self.leave_after_late_requests(wanted).await?;
                 Ok(())
             }
             turn = waiting => match turn {
-                Err(error) if !keeps_place(&error) => return Err(error),
-                turn => turn.map(drop),
+                Ok(_) => {
+                    self.leave_after_late_requests(wanted).await?;
+                    Ok(())
+                }
+                // A late request may have got the lock, so the refusal is not definite.
+                Err(ClientError::Full(full)) if self.leave_after_late_requests(wanted).await? => {
+                    Err(ClientError::Unknown { last: full.to_string() })
+                }
+                Err(error) if keeps_place(&error) => Err(error),
+                Err(error) => return Err(error),
             },
         };
         place.forget();
         result
+    }
+
+    /// If the call has late requests, waits until they cannot join the line any more, and leaves it. Returns whether it
+    /// had any.
+    async fn leave_after_late_requests(&self, wanted: &Acquire) -> Result<bool, ClientError> {
+        let Some(expiry) = self.client.env().caller.late_requests() else {
+            return Ok(false);
+        };
+        self.stop.run_until_cancelled(expiry).await.ok_or_else(stopped)?;
+        self.client.request(Request::Command(wanted.leave())).await?;
+        Ok(true)
     }
 
     /// Takes a task permit. Dropping the result sends `give_up`, and repeats it for `retry_for` if that fails.

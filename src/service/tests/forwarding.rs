@@ -117,9 +117,11 @@ impl Pair {
     fn request(&self, leader_wait_permits: &Arc<Semaphore>) -> BoxFuture<'static, Result<Outcome, RequestError>> {
         let (forwarder, permits) = (self.forwarder.clone(), Arc::clone(leader_wait_permits));
         Box::pin(async move {
-            forwarder
-                .request_with_permits(try_lock("a"), 2 * TEST_TIME_MAX, Some(&permits))
-                .await
+            let call = CallContext {
+                leader_wait_permits: Some(&permits),
+                late_requests: None,
+            };
+            forwarder.request_in(try_lock("a"), 2 * TEST_TIME_MAX, call).await
         })
     }
 
