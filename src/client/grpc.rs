@@ -172,7 +172,7 @@ impl Caller for GrpcCaller {
     }
 
     fn reconnect(&self, endpoint: &str) {
-        self.connection(endpoint).replace_stream();
+        self.connection(endpoint).reconnect();
     }
 
     fn on_forced_release(&self, listener: Weak<dyn OnForcedRelease>) {

@@ -114,12 +114,13 @@ impl Router {
 
     /// Whether a new connection to `endpoint` may help after `error`. If it is a load balancer, the old one stays with
     /// one node, also if that node is cut off from its peers, or belongs to another cluster.
-    pub fn needs_new_connection(&self, endpoint: &Endpoint, error: &CallError) -> bool {
+    pub fn should_reconnect(&self, endpoint: &Endpoint, error: &CallError) -> bool {
         let is_useless_node = match error {
             CallError::Request(RequestError::NotLeader(refusal)) => refusal.leader.is_none(),
             error => matches!(error, CallError::Request(RequestError::OtherCluster(_))),
         };
-        let may_be_balancer = |known: &Known| known.given && (known.replaced || self.revision == 0);
+        let is_member = |known: &Known| self.revision > 0 && !known.replaced;
+        let may_be_balancer = |known: &Known| known.given && !is_member(known);
         is_useless_node && self.place(endpoint).is_some_and(|at| may_be_balancer(&self.known[at]))
     }
 

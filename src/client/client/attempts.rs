@@ -122,7 +122,7 @@ impl Client {
             lock(&self.core.router).record_failure(request, route, &error),
         );
         retry.set_vote(endpoint.as_str(), lock(&self.core.router).has_vote(endpoint, &error));
-        if lock(&self.core.router).needs_new_connection(endpoint, &error) {
+        if lock(&self.core.router).should_reconnect(endpoint, &error) {
             self.core.env.caller.reconnect(endpoint.as_str());
         }
         if matches!(request, Request::Command(Command::Lock(_))) && !error.is_definite() {

@@ -201,10 +201,14 @@ impl Client {
             None if answers_by.iter().all(|(_, reason)| reason.is_some()) => Reasons::Other(answers),
             None => Reasons::Other(format!("{}; {answers}", choice.explain())),
         };
-        match (
-            choice.decide().map_err(ClientError::WhichCluster)?,
-            refusals.into_iter().nth(core.endpoints.len() / 2),
-        ) {
+        let cluster = choice.decide().map_err(|why| {
+            // A load balancer may give the next connection to a node of the right cluster.
+            core.endpoints
+                .iter()
+                .for_each(|endpoint| core.env.caller.reconnect(endpoint.as_str()));
+            ClientError::WhichCluster(why)
+        })?;
+        match (cluster, refusals.into_iter().nth(core.endpoints.len() / 2)) {
             (None, Some(denied)) => Err(ClientError::Denied(denied)),
             (cluster, _) => Ok(cluster),
         }

@@ -1,7 +1,7 @@
-//! The connection to one endpoint: at most one open stream, and one attempt to connect at a time.
+//! The connection to one endpoint: one stream for new calls, and one attempt to connect at a time.
 //!
 //! All calls that wait for the same connection attempt get its error, and so do calls in the next moment: otherwise
-//! each call would try to reach a node that is down. There is no reconnect in the background; the next call connects.
+//! each call would try to reach a node that is down. After a stream breaks, only the next call connects again.
 //!
 //! An attempt outlives its calls. If thousands of clients connect at once, a TLS handshake takes longer than a call
 //! waits; if they all started again, none would ever complete.
@@ -54,7 +54,6 @@ pub struct Connection {
     listeners: Arc<Listeners>,
     live: Mutex<Option<Arc<Pipeline>>>,
     last_attempt: Mutex<Option<Attempt>>,
-    last_replacement: Mutex<Option<Duration>>,
     was_open: AtomicBool,
 }
 
@@ -91,7 +90,6 @@ impl Connection {
             listeners: Arc::clone(&caller.listeners),
             live: Mutex::default(),
             last_attempt: Mutex::default(),
-            last_replacement: Mutex::default(),
             was_open: AtomicBool::new(false),
         }
     }
@@ -247,13 +245,15 @@ impl Connection {
         }
     }
 
-    /// Makes the next call open a new stream. The old one closes after its last call.
-    pub fn replace_stream(&self) {
+    /// Opens a new stream in the background. Calls use the old one until that succeeds; it closes after its last call.
+    pub fn reconnect(self: &Arc<Self>) {
         let now = self.clock.now();
-        let mut last = self.last_replacement.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.is_none_or(|last| now >= last + REPLACE_INTERVAL) {
-            *last = Some(now);
-            *self.live.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        let mut last = self.last_attempt.lock().unwrap_or_else(PoisonError::into_inner);
+        if last
+            .as_ref()
+            .is_none_or(|last| last.is_over(now) && now >= last.began + REPLACE_INTERVAL)
+        {
+            *last = Some(self.start_attempt());
         }
     }
 

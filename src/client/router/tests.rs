@@ -314,7 +314,7 @@ fn a_learned_endpoint_has_a_vote_on_the_credentials_only_if_it_was_reached() {
 fn only_an_endpoint_that_may_be_a_load_balancer_gets_a_new_connection() {
     let mut router = router(&["balancer:1", "a:1"]);
     let needs =
-        |router: &Router, error| ["balancer:1", "a:1"].map(|name| router.needs_new_connection(&endpoint(name), error));
+        |router: &Router, error| ["balancer:1", "a:1"].map(|name| router.should_reconnect(&endpoint(name), error));
     let (cut_off, follower, silent) = (not_leader(1, None), not_leader(1, Some("b:1")), lost());
     assert_eq!(needs(&router, &cut_off), [true, true]);
     router.update_members(1, ["a:1", "b:1"].into_iter());
