@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, TlsStream};
 use tower::ServiceExt as _;
 
-use super::tls::{Revision, Tls, explain};
+use super::tls::{Revision, Tls, explain, refuses_our_certificate};
 use crate::limits;
 
 /// The first error of TLS on a connection. The HTTP libraries above it would report only that it was closed.
@@ -31,7 +31,7 @@ impl TlsFailure {
         self.0.get().map(|failure| &failure.text)
     }
 
-    /// Whether the other side has refused this one, and not the other way round.
+    /// Whether the other side has refused our certificate.
     pub fn is_refusal(&self) -> bool {
         self.0.get().is_some_and(|failure| failure.is_refusal)
     }
@@ -41,7 +41,7 @@ impl TlsFailure {
         let Some(cause) = error.get_ref().and_then(|inner| inner.downcast_ref()) else {
             return error;
         };
-        let (text, is_refusal) = (explain(cause), matches!(cause, rustls::Error::AlertReceived(_)));
+        let (text, is_refusal) = (explain(cause), refuses_our_certificate(cause));
         self.0.get_or_init(|| Failure {
             text: text.clone(),
             is_refusal,

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use super::FileError;
 use crate::clock::{Clock as _, SystemClock};
-pub(super) use configs::explain;
 use configs::{Configs, Role};
+pub(super) use configs::{explain, refuses_our_certificate};
 use files::Files;
 
 /// The DNS name in the certificates of all nodes, unless another one is set.

@@ -147,9 +147,12 @@ def test_with_tls_a_caller_needs_its_own_token_and_a_revoked_node_gets_no_calls(
         assert poll(lambda: probe(url, **user.options)) == 503
 
 
-@pytest.mark.parametrize("fault", ["down", "wrong certificate"])
+@pytest.mark.parametrize("fault", ["down", "WRONG", "WRONG strict-sni"])
 def test_a_watch_continues_after_a_fault_of_a_balancer_with_tls(secure, threads, fault):
-    """Symptom: the client ended with 77. If the balancer was down, it tried the nodes, which have another CA."""
+    """Symptom: the client ended with 77. If the balancer was down, it tried the nodes, which have another CA.
+
+    The file WRONG has a certificate for another name. With strict-sni, HAProxy sends an alert in its place.
+    """
     cluster, address, text, user = secure
     wrong = "".join((cluster.certs / "node-1" / name).read_text() for name in ("tls.crt", "tls.key"))
     (cluster.certs / "WRONG").write_text(wrong)
@@ -162,7 +165,7 @@ def test_a_watch_continues_after_a_fault_of_a_balancer_with_tls(secure, threads,
             watcher = stack.enter_context(subprocess.Popen(command, **pipes))
             stack.callback(watcher.kill)
             assert b"watching" in threads.submit(watcher.stderr.readline).result(TIMEOUT)
-        with contextlib.nullcontext() if fault == "down" else haproxy(cluster.certs, text.replace("FILE", "WRONG")):
+        with contextlib.nullcontext() if fault == "down" else haproxy(cluster.certs, text.replace("FILE", fault)):
             trouble = threads.submit(watcher.stderr.readline).result(TIMEOUT)
         assert b"still trying" in trouble and (b"TLS" in trouble) == (fault != "down")
         with haproxy(cluster.certs, text):

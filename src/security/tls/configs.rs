@@ -120,10 +120,36 @@ pub fn explain(error: &Error) -> String {
             )
         }
         Error::InvalidCertificate(error) => error.to_string(),
-        Error::AlertReceived(alert) => format!("the other side refuses our certificate ({alert:?})"),
+        Error::AlertReceived(alert) if refuses_our_certificate(error) => {
+            format!("the other side refuses our certificate ({alert:?})")
+        }
+        Error::AlertReceived(alert) => format!("the other side has ended the handshake ({alert:?})"),
         Error::InvalidMessage(_) => "the other side does not use TLS; give --tls-dir to both sides".to_owned(),
         error => error.to_string(),
     }
+}
+
+/// Whether the other side has sent an alert about our certificate. It sends other alerts if it has no certificate for
+/// the name that we ask for.
+pub const fn refuses_our_certificate(error: &Error) -> bool {
+    use rustls::AlertDescription::{
+        AccessDenied, BadCertificate, CertificateExpired, CertificateRequired, CertificateRevoked, CertificateUnknown,
+        DecryptError, UnknownCA, UnsupportedCertificate,
+    };
+    matches!(
+        error,
+        Error::AlertReceived(
+            AccessDenied
+                | BadCertificate
+                | CertificateExpired
+                | CertificateRequired
+                | CertificateRevoked
+                | CertificateUnknown
+                | DecryptError
+                | UnknownCA
+                | UnsupportedCertificate
+        )
+    )
 }
 
 fn date_of(time: UnixTime) -> impl Display {
