@@ -131,21 +131,23 @@ impl Core {
         core
     }
 
-    /// Whether the status comes from the client's cluster, or from one that was recovered from it, which then becomes
-    /// the client's cluster. A client that does not know its cluster yet adopts the one in this status.
+    /// Whether the status comes from the client's cluster, after [`Core::adopt_cluster`].
     fn is_of_cluster(&self, status: &NodeStatus) -> bool {
+        self.adopt_cluster(status);
+        self.known_cluster() == Some(status.cluster_id)
+    }
+
+    /// Makes the cluster of the status that of the client, if it has none yet, or if the new one was recovered from it.
+    fn adopt_cluster(&self, status: &NodeStatus) {
         let cluster = status.cluster_id;
-        if cluster == ClusterId::default() {
-            return false;
-        }
-        // `set` keeps a value that exists.
-        let _ = self.cluster.set(AtomicU64::new(cluster.0));
-        let own = self.cluster.get().expect("it was just set");
-        let is_recovered = status.predecessors.contains(&ClusterId(own.load(Relaxed)));
-        if is_recovered {
+        // `set` fails if there is a value, or if another thread is about to set one.
+        if cluster != ClusterId::default()
+            && self.cluster.set(AtomicU64::new(cluster.0)).is_err()
+            && let Some(own) = self.cluster.get()
+            && status.predecessors.contains(&ClusterId(own.load(Relaxed)))
+        {
             own.store(cluster.0, Relaxed);
         }
-        own.load(Relaxed) == cluster.0
     }
 
     /// The cluster that requests name, if it is known.

@@ -10,8 +10,8 @@ use crate::client::refresh::addresses;
 use crate::types::ClusterId;
 
 impl Client {
-    /// Asks once, in the background, for the cluster of an endpoint that has replied. A client with one endpoint does
-    /// not delay its first request for that. But the endpoint may be a tunnel that later leads to another cluster.
+    /// Asks once, in the background, for the cluster of an endpoint that has replied. A client with one endpoint
+    /// sends its first request without the id. It needs the id afterwards: a tunnel may later lead to another cluster.
     pub(super) fn learn_cluster(&self, endpoint: &Endpoint) {
         let core = &self.core;
         let is_needed = !core.cluster.initialized() && !core.env.caller.finds_leader();
@@ -21,10 +21,10 @@ impl Client {
             // After a failure, the next update of the members finds the cluster.
             let learn = async move {
                 if let Ok(status) = call.await {
-                    core.is_of_cluster(&status);
+                    core.adopt_cluster(&status);
                 }
             };
-            self.core.env.spawn.spawn("client cluster", Box::pin(learn));
+            self.core.env.spawn.spawn("client learns its cluster", Box::pin(learn));
         }
     }
 
