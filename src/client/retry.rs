@@ -75,8 +75,8 @@ pub struct Retry {
     seen: Vec<(String, Seen)>,
     /// The endpoints that have not accepted the credentials.
     refusing: BTreeSet<String>,
-    /// The endpoints that do not count in the question whether the credentials are wrong.
-    without_vote: BTreeSet<String>,
+    /// The endpoints that do not count when this decides that the credentials are wrong.
+    ignored: BTreeSet<String>,
 }
 
 /// The result of an attempt at one endpoint.
@@ -106,7 +106,7 @@ impl Retry {
             last: None,
             seen: Vec::new(),
             refusing: BTreeSet::new(),
-            without_vote: BTreeSet::new(),
+            ignored: BTreeSet::new(),
         }
     }
 
@@ -146,10 +146,10 @@ impl Retry {
     }
 
     /// Sets whether the failures at `endpoint` say anything about the credentials. By default, they do.
-    pub fn set_vote(&mut self, endpoint: &str, has_vote: bool) {
-        match has_vote {
-            true => self.without_vote.remove(endpoint),
-            false => self.without_vote.insert(endpoint.to_owned()),
+    pub fn set_tests_credentials(&mut self, endpoint: &str, tests: bool) {
+        match tests {
+            true => self.ignored.remove(endpoint),
+            false => self.ignored.insert(endpoint.to_owned()),
         };
     }
 
@@ -170,7 +170,7 @@ impl Retry {
         if self.was_too_short(endpoint, &error, now) {
             *self.slow.entry(endpoint.to_owned()).or_default() += 1;
         }
-        let is_ignored = error.unauthenticated().is_some() && self.without_vote.contains(endpoint);
+        let is_ignored = error.unauthenticated().is_some() && self.ignored.contains(endpoint);
         let final_ = match error.unauthenticated() {
             Some(_) if is_ignored => false,
             // When an endpoint refuses again, the others were tried in between.
@@ -219,11 +219,11 @@ impl Retry {
     }
 
     fn do_most_refuse(&self) -> bool {
-        let voters = self
+        let counted = self
             .seen
             .iter()
-            .filter(|(endpoint, _)| !self.without_vote.contains(endpoint));
-        2 * self.refusing.len() > voters.count()
+            .filter(|(endpoint, _)| !self.ignored.contains(endpoint));
+        2 * self.refusing.len() > counted.count()
     }
 
     fn see(&mut self, endpoint: &str, error: &CallError) {

@@ -21,7 +21,8 @@ struct Known {
     given: bool,
     /// The newest list of members does not contain it.
     replaced: bool,
-    /// It has accepted the credentials of this client before.
+    /// It has replied before. The outcomes of expected routes are not recorded, so a leader may get this only with its
+    /// next status.
     has_replied: bool,
 }
 
@@ -105,9 +106,9 @@ impl Router {
         known.into_iter().map(|known| known.endpoint.clone()).collect()
     }
 
-    /// Whether this failure counts in the question whether the credentials are wrong. It does not count at an address
-    /// that the client has learned and never reached: behind a load balancer, nodes may be blocked, or have another CA.
-    pub fn has_vote(&self, endpoint: &Endpoint, error: &CallError) -> bool {
+    /// Whether this failure counts when the client decides that its credentials are wrong. It does not count at an
+    /// address that was learned and never reached: behind a load balancer, nodes may be blocked, or have another CA.
+    pub fn tests_credentials(&self, endpoint: &Endpoint, error: &CallError) -> bool {
         let known = self.place(endpoint).map(|at| &self.known[at]);
         error.is_reply() || known.is_some_and(|known| known.given || known.has_replied)
     }

@@ -160,7 +160,7 @@ impl Table {
     }
 
     /// The outcome of `wanted` at log time `now` if it does not change the table: its caller does not wait, and the
-    /// lock has no room for it. `now` may be ahead of the log.
+    /// lock has no room for it. `now` may be ahead of the log. During the pause, only the log decides.
     #[must_use]
     pub fn refusal(&self, now: LogTime, wanted: &Acquire) -> Option<Outcome> {
         if wanted.owner.session().is_some() || self.is_paused() {

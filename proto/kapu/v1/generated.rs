@@ -696,7 +696,7 @@ pub enum Outcome {
     InvalidOwner = 7,
     /// The acquisition waits: the first holder, and the number of waiters that get the lock earlier.
     Waiting = 8,
-    /// The cluster was recovered or restored, and grants no locks for expires_in_ms.
+    /// The cluster was recovered or restored, and grants no locks for expires_in_ms. A held lock gets this outcome, too.
     /// During this pause, Extend must name a fencing token or an acquisition.
     Paused = 9,
     /// listed; without items after the end of the list.

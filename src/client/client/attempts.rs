@@ -121,7 +121,10 @@ impl Client {
             &route.endpoint,
             lock(&self.core.router).record_failure(request, route, &error),
         );
-        retry.set_vote(endpoint.as_str(), lock(&self.core.router).has_vote(endpoint, &error));
+        retry.set_tests_credentials(
+            endpoint.as_str(),
+            lock(&self.core.router).tests_credentials(endpoint, &error),
+        );
         if lock(&self.core.router).should_reconnect(endpoint, &error) {
             self.core.env.caller.reconnect(endpoint.as_str());
         }

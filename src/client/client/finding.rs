@@ -97,7 +97,7 @@ impl Client {
     async fn request_partitions(&self, oldest: Option<ClusterId>) -> Result<Option<(ClusterId, u32)>, ClientError> {
         let core = &*self.core;
         let endpoints = lock(&core.router).endpoints();
-        let mut voters = endpoints.len();
+        let mut counted = endpoints.len();
         let (mut unasked, mut calls, mut refusals) = (endpoints.iter(), FuturesUnordered::new(), Vec::new());
         let next_after = NEXT_ENDPOINT_AFTER.min(self.timeout / 4);
         let is_current = |status: &NodeStatus| {
@@ -130,8 +130,8 @@ impl Client {
                     "the node at {} belongs to another cluster, or to none",
                     status.client_address
                 ),
-                Err(error) if !lock(&core.router).has_vote(endpoint, &error) => {
-                    voters -= 1;
+                Err(error) if !lock(&core.router).tests_credentials(endpoint, &error) => {
+                    counted -= 1;
                     continue;
                 }
                 Err(error) => {
@@ -141,7 +141,7 @@ impl Client {
             };
             *lock(&core.reasons) = Reasons::Other(reason);
         }
-        match (found, refusals.into_iter().nth(voters / 2)) {
+        match (found, refusals.into_iter().nth(counted / 2)) {
             (None, Some(denied)) => Err(denied.into()),
             _ => Ok(found),
         }

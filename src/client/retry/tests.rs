@@ -145,7 +145,7 @@ fn a_refused_request_is_not_sent_again() {
 
 /// Symptom: while a load balancer restarted, the nodes behind it refused the client, which gave up for good.
 #[test]
-fn only_endpoints_with_a_vote_decide_that_the_credentials_are_wrong() {
+fn ignored_endpoints_do_not_decide_that_the_credentials_are_wrong() {
     let denied = |reason: &str| Denied::Unauthenticated(reason.to_owned());
     let refusal = |reason| CallError::Request(denied(reason).into());
     // Two rounds over three nodes and the balancer. Returns the last decision, and the error.
@@ -153,7 +153,7 @@ fn only_endpoints_with_a_vote_decide_that_the_credentials_are_wrong() {
         let (mut retry, mut next) = (retry(&command()), Next::Follow);
         for _ in 0..2 {
             for node in ["b:1", "c:1", "d:1"] {
-                retry.set_vote(node, false);
+                retry.set_tests_credentials(node, false);
                 let next = retry.failed(node, at_nodes.clone(), false, ms(0), &mut rng(1, "test"));
                 assert_ne!(next, Next::GiveUp);
             }

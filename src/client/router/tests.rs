@@ -296,17 +296,17 @@ fn a_node_forwards_requests_to_a_leader_that_has_the_same_address() {
 }
 
 #[test]
-fn a_learned_endpoint_has_a_vote_on_the_credentials_only_if_it_was_reached() {
+fn a_learned_endpoint_tests_the_credentials_only_if_it_was_reached() {
     let mut router = router(&["a:1"]);
     router.update_members(1, ["b:1", "c:1"].into_iter());
     router.answered(&get("a"), &endpoint("b:1"));
     router.failed(&get("a"), &endpoint("b:1"), &lost());
-    let votes = |error: CallError| ["a:1", "b:1", "c:1"].map(|name| router.has_vote(&endpoint(name), &error));
-    assert_eq!(votes(CallError::tls_failure("wrong CA")), [true, true, false]);
-    assert_eq!(votes(lost()), [true, true, false]);
+    let tests = |error: CallError| ["a:1", "b:1", "c:1"].map(|name| router.tests_credentials(&endpoint(name), &error));
+    assert_eq!(tests(CallError::tls_failure("wrong CA")), [true, true, false]);
+    assert_eq!(tests(lost()), [true, true, false]);
     // Symptom: a client with a revoked token tried for ever, because its only configured endpoint was down.
     let wrong_token = Denied::Unauthenticated("wrong token".to_owned());
-    assert_eq!(votes(CallError::Request(wrong_token.into())), [true; 3]);
+    assert_eq!(tests(CallError::Request(wrong_token.into())), [true; 3]);
 }
 
 /// Symptom: a holder lost its lock, because its stream through a load balancer stayed with a node that was cut off.
