@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::Client;
 use crate::client::ClientError;
+use crate::clock::BoxFuture;
 use crate::lock::{Command, Request};
 
 /// The timeout of one request. It is repeated until the hold has ended.
@@ -53,15 +54,24 @@ impl Client {
         }
     }
 
-    /// Sends a command that ends a hold or a place in a line, in the background. Repeats it until there is an outcome,
-    /// or until `time` is over: then the hold has ended anyway. `command` returns the command for the present moment.
+    /// Runs [`Client::finish`] in the background.
     pub(in crate::client) fn finish_in_background(
         &self,
         command: impl Fn() -> Command + Send + 'static,
         time: Duration,
     ) {
+        self.core.env.spawn.spawn("client unlock", self.finish(command, time));
+    }
+
+    /// Sends a command that ends a hold or a place in a line. Repeats it until there is an outcome, or until `time` is
+    /// over: then the hold has ended anyway. `command` returns the command for the present moment.
+    pub(in crate::client) fn finish(
+        &self,
+        command: impl Fn() -> Command + Send + 'static,
+        time: Duration,
+    ) -> BoxFuture<'static, ()> {
         let (client, mut flushes) = (self.clone(), self.core.background_unlocks.subscribe());
-        let finish = async move {
+        Box::pin(async move {
             let deadline = client.now().saturating_add(time);
             let mut pause = PAUSE_MIN;
             while client.now() < deadline {
@@ -79,7 +89,6 @@ impl Client {
                     () = client.env().clock.sleep(pause.min(left)) => (pause * 2).min(PAUSE_MAX),
                 };
             }
-        };
-        self.core.env.spawn.spawn("client unlock", Box::pin(finish));
+        })
     }
 }

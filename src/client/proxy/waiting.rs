@@ -82,20 +82,20 @@ impl Drop for Place {
         };
         // The place counts towards the limit until all copies of this closure are dropped.
         let command = move || Command::clone(&give_up.0);
-        let (proxy, retry_for) = (&self.proxy, self.retry_for);
-        proxy.client.finish_in_background(command.clone(), retry_for);
-        if let Some(expiry) = proxy.client.env().caller.late_requests() {
-            let (client, stop) = (proxy.client.clone(), proxy.stop.clone());
-            let again = async move {
+        let (Proxy { client, stop, .. }, retry_for) = (self.proxy.clone(), self.retry_for);
+        let give_up = async move {
+            client.finish(command.clone(), retry_for).await;
+            // Only now: a cancelled request is not recorded, but the command after it in the same connection is.
+            if let Some(expiry) = client.env().caller.late_requests() {
                 stop.run_until_cancelled(expiry).await;
-                client.finish_in_background(command, retry_for);
-            };
-            proxy
-                .client
-                .env()
-                .spawn
-                .spawn("leave after late requests", Box::pin(again));
-        }
+                client.finish(command, retry_for).await;
+            }
+        };
+        self.proxy
+            .client
+            .env()
+            .spawn
+            .spawn("give up a place", Box::pin(give_up));
     }
 }
 
