@@ -54,6 +54,7 @@ pub struct Connection {
     listeners: Arc<Listeners>,
     live: Mutex<Option<Arc<Pipeline>>>,
     last_attempt: Mutex<Option<Attempt>>,
+    last_reconnect: Mutex<Option<Duration>>,
     was_open: AtomicBool,
 }
 
@@ -90,6 +91,7 @@ impl Connection {
             listeners: Arc::clone(&caller.listeners),
             live: Mutex::default(),
             last_attempt: Mutex::default(),
+            last_reconnect: Mutex::default(),
             was_open: AtomicBool::new(false),
         }
     }
@@ -248,12 +250,11 @@ impl Connection {
     /// Opens a new stream in the background. Calls use the old one until that succeeds; it closes after its last call.
     pub fn reconnect(self: &Arc<Self>) {
         let now = self.clock.now();
-        let mut last = self.last_attempt.lock().unwrap_or_else(PoisonError::into_inner);
-        if last
-            .as_ref()
-            .is_none_or(|last| last.is_over(now) && now >= last.began + REPLACE_INTERVAL)
-        {
-            *last = Some(self.start_attempt());
+        let mut attempt = self.last_attempt.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_reconnect.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_due = last.is_none_or(|last| now >= last + REPLACE_INTERVAL);
+        if is_due && attempt.as_ref().is_none_or(|attempt| attempt.is_over(now)) {
+            (*attempt, *last) = (Some(self.start_attempt()), Some(now));
         }
     }
 
