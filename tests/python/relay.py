@@ -15,6 +15,7 @@ class Relay:
     def __init__(self, address, target):
         self.marker, self.release, self.disconnects = None, threading.Event(), False
         self.target, self.has_reacted = target, threading.Event()
+        self.before_disconnect = lambda: None
         self.listener = socket.create_server(("127.0.0.1", int(address.split(":")[1])))
         threading.Thread(target=self.accept, daemon=True).start()
 
@@ -34,6 +35,7 @@ class Relay:
                     self.marker = None
                     is_silent.set()
                     if self.disconnects:
+                        self.before_disconnect()
                         caller.shutdown(socket.SHUT_RDWR)
                 self.wait_if(is_silent)
                 node.sendall(data)

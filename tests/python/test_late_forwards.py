@@ -4,6 +4,8 @@ import contextlib
 import http.client
 import json
 import queue
+import socket
+import threading
 
 import grpc
 import pytest
@@ -82,7 +84,8 @@ def test_a_late_waiter_of_a_session_does_not_get_the_lock_after_the_reply_busy(r
     assert leader.holder(name) is None
 
 
-def test_a_late_waiter_of_a_session_leaves_the_line_after_its_caller_has_gone(relayed, name):
+@pytest.mark.parametrize("is_caller_first", [False, True])
+def test_a_late_waiter_of_a_session_leaves_the_line_after_its_caller_has_gone(relayed, name, is_caller_first):
     """Symptom: the node sent its only `Leave` before the late request had arrived."""
     follower, leader, relay = relayed
     session = ".session/0/s"
@@ -92,9 +95,18 @@ def test_a_late_waiter_of_a_session_leaves_the_line_after_its_caller_has_gone(re
     relay.disconnects = True
     with contextlib.closing(http.client.HTTPConnection(follower.address)) as caller:
         body = {"resource": name, "owner": session, "ttl_ms": LONG_MS, "wait_ms": LONG_MS}
+
+        def disconnect_caller():
+            caller.sock.shutdown(socket.SHUT_WR)
+            caller.sock.recv(1)  # returns when the node has cancelled the call
+            has_gone.set()
+
+        has_gone = threading.Event()
+        if is_caller_first:
+            relay.before_disconnect = disconnect_caller
         caller.request("POST", "/v1/lock", json.dumps(body))
-        poll(lambda: relay.marker is None and leader.waiters(name))
-    poll(lambda: not leader.waiters(name))
+        poll(has_gone.is_set if is_caller_first else lambda: relay.marker is None and leader.waiters(name))
+    poll(lambda: not follower.waiters(name))
     relay.release.set()
     assert relay.has_reacted.wait(TIMEOUT)
     poll(lambda: not leader.waiters(name))
