@@ -178,7 +178,7 @@ def test_during_the_pause_an_extension_needs_its_token(tmp_path):
         reply = node.send_once("POST", "/v1/lock", json={"resource": "a", "owner": "x", "ttl_ms": LONG_MS})
         assert (reply.status_code, reply.json()["type"]) == (503, "urn:kapu:paused")
         assert "holder" not in reply.json(), "an owner that has lost the lock must not learn a token to extend"
-        assert 0 < node.status()["pause_ms"] <= 3_600_000
+        assert all(0 < body["pause_ms"] <= 3_600_000 for body in (reply.json(), node.status()))
         assert "give --token" in kapu("try-lock", "a", "--owner=x", "--endpoints", node.address, code=1)
         reply = node.post("/v1/locks/try-extend", resource="a", owner="eA==", expiresMs=LONG_MS, durability=1)
         assert reply.json()["type"] == 103  # InvalidOwner

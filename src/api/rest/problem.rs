@@ -69,6 +69,9 @@ pub struct Problem {
     /// The first holder of a busy lock.
     #[serde(skip_serializing_if = "Option::is_none")]
     holder: Option<Box<Holder>>,
+    /// For the type `paused`: the remaining time of the pause.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pause_ms: Option<u64>,
 }
 
 impl Problem {
@@ -84,6 +87,7 @@ impl Problem {
             status,
             detail: detail.to_string(),
             holder: None,
+            pause_ms: None,
         }
     }
 }
@@ -192,13 +196,16 @@ impl From<Outcome> for Problem {
                     ..Self::new(Kind::Busy, detail)
                 }
             }
-            Outcome::Paused { ends_in_ms } => Self::new(
-                Kind::Paused,
-                format!(
-                    "{}. A holder can extend its lock with the fencing_token or the acquisition of its own grant. Never extend a lock that you have released or lost",
+            Outcome::Paused { ends_in_ms } => {
+                let detail = format!(
+                    "{}. To get a lock, give a longer wait_ms. A holder can extend its lock with the fencing_token or the acquisition of its own grant. Never extend a lock that you have released or lost",
                     describe_pause(ends_in_ms)
-                ),
-            ),
+                );
+                Self {
+                    pause_ms: Some(ends_in_ms),
+                    ..Self::new(Kind::Paused, detail)
+                }
+            }
             Outcome::LockDoesNotExist => Self::new(
                 Kind::NotHeld,
                 "it was never taken, it was released, or its lease has ended",
