@@ -119,6 +119,11 @@ pub fn explain(error: &Error) -> String {
                 date_of(*not_after)
             )
         }
+        Error::InvalidCertificate(CertificateError::Other(other))
+            if matches!(other.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity)) =>
+        {
+            "the certificate is that of a CA; use one with basicConstraints=CA:FALSE".to_owned()
+        }
         Error::InvalidCertificate(error) => error.to_string(),
         Error::AlertReceived(alert) if refuses_our_certificate(error) => {
             format!("the other side refuses our certificate ({alert:?})")
@@ -259,5 +264,12 @@ mod tests {
         assert!(early.contains("before 9999-12-31T23:59:59Z"), "{early}");
         assert!(late.contains("expired at 1970-01-01T00:01:00Z"), "{late}");
         assert_eq!(texts(at(101)), [early, late]);
+    }
+
+    /// Symptom: the default of `openssl req -x509` was refused with "Other(OtherError(CaUsedAsEndEntity))".
+    #[test]
+    fn the_certificate_of_a_ca_at_a_server_gets_advice() {
+        let other = rustls::OtherError(Arc::new(webpki::Error::CaUsedAsEndEntity));
+        assert!(explain(&CertificateError::Other(other).into()).contains("CA:FALSE"));
     }
 }
