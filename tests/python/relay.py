@@ -10,12 +10,13 @@ class Relay:
 
     With `disconnects`, its caller sees the end of the connection at once, and the target does not. `has_reacted` is
     set when the target then sends a message, or closes the connection. Pings and other frames of HTTP/2 do not count.
+    `passed` has all bytes that the target has got.
     """
 
     def __init__(self, address, target):
         self.marker, self.release, self.disconnects = None, threading.Event(), False
         self.target, self.has_reacted = target, threading.Event()
-        self.before_disconnect = lambda: None
+        self.before_disconnect, self.passed = lambda: None, bytearray()
         self.listener = socket.create_server(("127.0.0.1", int(address.split(":")[1])))
         threading.Thread(target=self.accept, daemon=True).start()
 
@@ -39,9 +40,11 @@ class Relay:
                         caller.shutdown(socket.SHUT_RDWR)
                 self.wait_if(is_silent)
                 node.sendall(data)
+                self.passed += data
                 if self.disconnects and has_marker:
                     # A node may drop requests that arrive together with the end of their connection.
                     self.has_reacted.wait()
+                    return
             self.wait_if(is_silent)
 
     def pass_replies(self, caller, node, is_silent):

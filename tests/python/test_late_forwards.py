@@ -106,7 +106,8 @@ def test_a_late_waiter_of_a_session_leaves_the_line_after_its_caller_has_gone(re
             relay.before_disconnect = disconnect_caller
         caller.request("POST", "/v1/lock", json.dumps(body))
         poll(has_gone.is_set if is_caller_first else lambda: relay.marker is None and leader.waiters(name))
-    poll(lambda: not follower.waiters(name))
+    # After the first attempt, which does not wait, the proxy and the forwarder each send a `Leave`.
+    poll(lambda: relay.passed.count(name.encode()) >= 3 and not leader.waiters(name))
     relay.release.set()
     assert relay.has_reacted.wait(TIMEOUT)
     poll(lambda: not leader.waiters(name))
