@@ -317,8 +317,8 @@ impl Client {
         self.core.configured.is_some()
     }
 
-    /// The cluster that this client uses. `None` for a client with one endpoint and no configured cluster: it uses the
-    /// cluster of that endpoint.
+    /// The cluster that this client uses. `None` for a client with one endpoint and no configured cluster, until it
+    /// has learned the cluster of that endpoint, shortly after its first reply.
     ///
     /// # Errors
     /// [`ClientError::Unreachable`] if too few endpoints reply within the timeout, and [`ClientError::WhichCluster`].
