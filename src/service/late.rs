@@ -14,16 +14,18 @@ use crate::types::{PartitionId, Term};
 #[derive(Debug, Default)]
 pub struct LateRequests(Mutex<Option<Late>>);
 
-/// A late request can take effect before `until`, and only in `term` or an earlier one.
+/// The bounds of late requests: they can take effect until some time, and up to some term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Late {
+pub struct Late {
+    /// The partition of the call.
     pub partition: PartitionId,
     term: Term,
     until: Duration,
 }
 
 impl Late {
-    /// Whether it can still take effect at `now`, if this node knows a leader with `leader_term`.
+    /// Whether they can still take effect at `now`, if this node knows a leader with `leader_term`.
+    #[must_use]
     pub fn can_take_effect(self, now: Duration, leader_term: Option<Term>) -> bool {
         now < self.until && leader_term <= Some(self.term)
     }
@@ -38,8 +40,8 @@ impl LateRequests {
         *late = Some(Late { partition, term, until });
     }
 
-    /// The bounds for all of them. `None` if there were none in the last [`LATE_MAX`].
-    pub(crate) fn recent(&self, now: Duration) -> Option<Late> {
+    /// The bounds for all of them. `None` if there were none, or if their time is over.
+    pub fn recent(&self, now: Duration) -> Option<Late> {
         let late = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         late.filter(|late| now < late.until)
     }

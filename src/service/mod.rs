@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 pub use forward::{CallContext, Forwarder, TIMEOUT_DEFAULT};
 pub use handle::{LockHandle, OutcomeCallback};
-pub use late::LateRequests;
+pub use late::{Late, LateRequests};
 
 use crate::config::NodeConfig;
 use crate::env::Env;
