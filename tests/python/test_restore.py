@@ -177,6 +177,7 @@ def test_during_the_pause_an_extension_needs_its_token(tmp_path):
         assert reply.status_code == 503 and "with the fencing_token" in reply.text
         reply = node.send_once("POST", "/v1/lock", json={"resource": "a", "owner": "x", "ttl_ms": LONG_MS})
         assert (reply.status_code, reply.json()["type"]) == (503, "urn:kapu:paused")
+        assert "Never extend a lock that you have released or lost" in reply.text
         assert "holder" not in reply.json(), "an owner that has lost the lock must not learn a token to extend"
         assert all(0 < body["pause_ms"] <= 3_600_000 for body in (reply.json(), node.status()))
         assert "give --token" in kapu("try-lock", "a", "--owner=x", "--endpoints", node.address, code=1)
