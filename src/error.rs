@@ -139,6 +139,14 @@ pub enum CallError {
         /// The error of the operating system.
         reason: String,
     },
+    /// Definite: the request was not sent, because one side does not accept the certificate of the other.
+    #[error("TLS with {endpoint} has failed: {reason}")]
+    Tls {
+        /// The endpoint.
+        endpoint: String,
+        /// What is wrong, and what to do.
+        reason: String,
+    },
     /// Definite: the request was still in the client's send queue when its timeout ended. The node may be healthy.
     #[error(
         "the send queue to {endpoint} was full until the timeout: this client sends more requests than the node answers"
@@ -160,29 +168,15 @@ pub enum CallError {
     Request(#[from] RequestError),
 }
 
-const TLS_FAILED: &str = "TLS with the node has failed";
-
 impl CallError {
     /// The reason, if the node and the client do not accept each other. Other nodes may still accept the client: this
     /// one may have old files, or belong to another cluster.
     #[must_use]
-    pub const fn unauthenticated(&self) -> Option<&Denied> {
+    pub fn unauthenticated(&self) -> Option<Denied> {
         match self {
-            Self::Request(RequestError::Denied(denied @ Denied::Unauthenticated(_))) => Some(denied),
+            Self::Tls { .. } => Some(Denied::Unauthenticated(self.to_string())),
+            Self::Request(RequestError::Denied(denied @ Denied::Unauthenticated(_))) => Some(denied.clone()),
             _ => None,
-        }
-    }
-
-    /// The error for a connection whose TLS has failed.
-    pub(crate) fn tls_failure(reason: &str) -> Self {
-        Self::Request(Denied::Unauthenticated(format!("{TLS_FAILED}: {reason}")).into())
-    }
-
-    /// Whether a node has sent this error, over a connection that works.
-    pub(crate) fn is_reply(&self) -> bool {
-        match self.unauthenticated() {
-            Some(Denied::Unauthenticated(reason)) => !reason.starts_with(TLS_FAILED),
-            _ => matches!(self, Self::Request(_)),
         }
     }
 
@@ -191,6 +185,7 @@ impl CallError {
     pub fn reason(&self) -> String {
         match self {
             Self::Unreachable { reason, .. } | Self::Lost { reason, .. } => reason.clone(),
+            Self::Tls { reason, .. } => format!("TLS has failed: {reason}"),
             error => error.to_string(),
         }
     }
@@ -199,7 +194,7 @@ impl CallError {
     #[must_use]
     pub fn is_definite(&self) -> bool {
         match self {
-            Self::Unreachable { .. } | Self::QueueFull { .. } => true,
+            Self::Unreachable { .. } | Self::Tls { .. } | Self::QueueFull { .. } => true,
             Self::Lost { .. } => false,
             Self::Request(error) => error.is_definite(),
         }
@@ -210,6 +205,7 @@ impl CallError {
     pub const fn is_retryable(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::QueueFull { .. } | Self::Lost { .. } => true,
+            Self::Tls { .. } => false,
             Self::Request(error) => error.is_retryable(),
         }
     }

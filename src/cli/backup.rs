@@ -223,7 +223,7 @@ async fn describe(client: &Client) -> Result<(BackupHeader, Vec<String>), Failur
             Ok(status) if status.map_revision == 0 || cluster.is_some_and(|id: ClusterId| id != status.cluster_id) => {}
             Ok(status) => statuses.push((endpoint, status)),
             Err(error) => match error.unauthenticated() {
-                Some(denied) if cluster.is_none() => return Err(ClientError::from(denied.clone()).into()),
+                Some(denied) if cluster.is_none() => return Err(ClientError::from(denied).into()),
                 _ => why = error.to_string(),
             },
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use rand::{Rng, RngExt};
 
 use super::ClientError;
-use crate::error::{CallError, RequestError};
+use crate::error::{CallError, Denied, RequestError};
 use crate::lock::Request;
 use crate::types::PartitionId;
 
@@ -232,9 +232,8 @@ impl Retry {
                 let leader = error.leader.as_ref().map(|leader| leader.address.clone());
                 Seen::NotLeader(error.partition, leader)
             }
-            error if error.unauthenticated().is_some() => Seen::Silent(error.reason()),
-            CallError::Request(_) | CallError::QueueFull { .. } => Seen::Answers,
-            CallError::Unreachable { reason, .. } | CallError::Lost { reason, .. } => Seen::Silent(reason.clone()),
+            CallError::Request(_) | CallError::QueueFull { .. } if error.unauthenticated().is_none() => Seen::Answers,
+            error => Seen::Silent(error.reason()),
         };
         match self.seen.iter_mut().find(|(known, _)| known == endpoint) {
             Some((_, latest)) => *latest = seen,
@@ -283,11 +282,14 @@ impl Retry {
             };
             return ClientError::Unknown { last };
         }
+        let refusal = self.last.as_ref().and_then(CallError::unauthenticated);
+        if let Some(denied) = refusal.filter(|_| self.do_most_refuse()) {
+            return denied.into();
+        }
         let is_busy = match self.last {
             Some(CallError::Request(RequestError::InvalidInput(invalid))) => return ClientError::InvalidInput(invalid),
             Some(CallError::Request(RequestError::Full(full))) => return ClientError::Full(full),
-            Some(ref error) if error.unauthenticated().is_some() && !self.do_most_refuse() => false,
-            Some(CallError::Request(RequestError::Denied(denied))) => return denied.into(),
+            Some(CallError::Request(RequestError::Denied(denied @ Denied::Forbidden(_)))) => return denied.into(),
             Some(CallError::Request(RequestError::Overloaded(_) | RequestError::Expired)) => true,
             Some(CallError::QueueFull { .. }) => true,
             _ => false,

@@ -110,7 +110,7 @@ impl Router {
     /// address that was learned and never reached: behind a load balancer, nodes may be blocked, or have another CA.
     pub fn tests_credentials(&self, endpoint: &Endpoint, error: &CallError) -> bool {
         let known = self.place(endpoint).map(|at| &self.known[at]);
-        error.is_reply() || known.is_some_and(|known| known.given || known.has_replied)
+        matches!(error, CallError::Request(_)) || known.is_some_and(|known| known.given || known.has_replied)
     }
 
     /// Whether a new connection to `endpoint` may help after `error`. If it is a load balancer, the old one stays with
@@ -227,6 +227,7 @@ impl Router {
     fn failed(&mut self, request: &Request, endpoint: &Endpoint, error: &CallError) -> bool {
         match error {
             CallError::Unreachable { .. }
+            | CallError::Tls { .. }
             | CallError::Lost { .. }
             | CallError::Request(
                 RequestError::Stopping

@@ -315,6 +315,7 @@ impl Forwarder {
             CallError::Request(RequestError::Stopping) => self.no_leader(partition),
             CallError::Unreachable { .. } if !self.unreachable().needs_warning(leader) => self.no_leader(partition),
             CallError::Unreachable { .. }
+            | CallError::Tls { .. }
             | CallError::Request(RequestError::OtherCluster(_) | RequestError::Denied(_)) => {
                 // Raft uses another connection, which may still work. Then nothing else shows this fault.
                 let reason = error.reason();

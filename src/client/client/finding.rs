@@ -135,7 +135,7 @@ impl Client {
                     continue;
                 }
                 Err(error) => {
-                    refusals.extend(error.unauthenticated().cloned());
+                    refusals.extend(error.unauthenticated());
                     error.reason()
                 }
             };
@@ -180,7 +180,7 @@ impl Client {
                     lock(&core.router).start_at_first(|known| answers_by.contains(&(known.clone(), None)));
                 }
                 Some((endpoint, Err(error))) => {
-                    refusals.extend(error.unauthenticated().cloned());
+                    refusals.extend(error.unauthenticated());
                     answers_by.push((endpoint, Some(error.reason())));
                 }
                 None => break,

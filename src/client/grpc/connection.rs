@@ -290,7 +290,10 @@ impl Connection {
             (Some(reason), _) if was_open && !failure.is_refusal() => {
                 self.unreachable(format!("TLS has worked before, but now fails: {reason}"))
             }
-            (Some(reason), _) => CallError::tls_failure(reason),
+            (Some(reason), _) => CallError::Tls {
+                endpoint: self.endpoint.clone(),
+                reason: reason.to_owned(),
+            },
             (None, Code::Unauthenticated) => unauthenticated(status.message().to_owned()),
             (None, _) => self.unreachable(status.message().to_owned()),
         })

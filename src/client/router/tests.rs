@@ -302,7 +302,8 @@ fn a_learned_endpoint_tests_the_credentials_only_if_it_was_reached() {
     router.answered(&get("a"), &endpoint("b:1"));
     router.failed(&get("a"), &endpoint("b:1"), &lost());
     let tests = |error: CallError| ["a:1", "b:1", "c:1"].map(|name| router.tests_credentials(&endpoint(name), &error));
-    assert_eq!(tests(CallError::tls_failure("wrong CA")), [true, true, false]);
+    let (endpoint, reason) = (String::new(), "wrong CA".to_owned());
+    assert_eq!(tests(CallError::Tls { endpoint, reason }), [true, true, false]);
     assert_eq!(tests(lost()), [true, true, false]);
     // Symptom: a client with a revoked token tried for ever, because its only configured endpoint was down.
     let wrong_token = Denied::Unauthenticated("wrong token".to_owned());
