@@ -106,6 +106,8 @@ def test_a_port_for_peers_and_another_grpc_server_get_no_calls(cluster, tmp_path
         try:
             with haproxy(tmp_path, text):
                 poll(lambda: [probe(f"http://{address}") for _ in range(3)] == [503] * 3)
+                said = kapu("try-lock", "a", "--owner=a", "--timeout=1s", "--endpoints", address, code=69)
+                assert "it may have no node that passes the health check" in said
         finally:
             other.shutdown()
     first.logs("an HTTP client has called the port for peers")

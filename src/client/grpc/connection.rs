@@ -44,6 +44,9 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Flow control window: room for thousands of replies while this process is busy.
 const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 
+const NOT_GRPC: &str = "its reply is not gRPC. If it is a load balancer, it may have no node that passes the health \
+                        check. Otherwise check the address";
+
 /// The connection to one endpoint, open or not.
 pub struct Connection {
     endpoint: String,
@@ -309,7 +312,12 @@ impl Connection {
         let mut client = client.max_decoding_message_size(limits::REPLY_BYTES_MAX);
         let calls = Arc::new(Calls::default());
         let outgoing = Outgoing::new(requests, Arc::clone(&calls), Arc::clone(&self.clock), self.target);
-        let replies = client.pipeline(outgoing).await?.into_inner();
+        let (headers, replies, _) = client.pipeline(outgoing).await?.into_parts();
+        // tonic does not check this. Requests that go into such a stream would have an unknown result.
+        let content_type = headers.get("content-type");
+        if !content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
+            return Err(Status::unavailable(NOT_GRPC));
+        }
         if self.target == Target::PeerPort {
             calls.begin_stream_time(self.clock.now_with_suspend());
         }
