@@ -6,6 +6,7 @@
 //! clock, and the number of endpoints and partitions that it keeps is bounded.
 
 use super::endpoint::Endpoint;
+use super::refresh::addresses;
 use crate::error::{CallError, Denied, LeaderHint, RequestError};
 use crate::limits;
 use crate::lock::Request;
@@ -24,6 +25,9 @@ struct Known {
     /// It has replied before. The outcomes of expected routes are not recorded, so a leader may get this only with its
     /// next status.
     has_replied: bool,
+    /// Its last status has listed the nodes, but not this address. So it may be a load balancer, and a firewall may
+    /// drop the packets to the nodes.
+    is_alias: bool,
 }
 
 impl Known {
@@ -34,7 +38,13 @@ impl Known {
             given,
             replaced: false,
             has_replied: false,
+            is_alias: false,
         }
+    }
+
+    /// Whether only nodes have named this address, and it has never replied.
+    const fn may_be_blocked(&self) -> bool {
+        !self.given && !self.has_replied
     }
 
     const fn note_reply(&mut self) {
@@ -51,6 +61,8 @@ pub struct Route {
     pub expected: bool,
     /// The leader, if this client cannot reach it. The endpoint must then forward the request.
     pub unreachable_leader: Option<Endpoint>,
+    /// If this attempt is out of turn: the endpoint that had the last turn.
+    pub last_turn: Option<Endpoint>,
 }
 
 /// The leader of a partition.
@@ -110,7 +122,7 @@ impl Router {
     /// address that was learned and never reached: behind a load balancer, nodes may be blocked, or have another CA.
     pub fn tests_credentials(&self, endpoint: &Endpoint, error: &CallError) -> bool {
         let known = self.place(endpoint).map(|at| &self.known[at]);
-        matches!(error, CallError::Request(_)) || known.is_some_and(|known| known.given || known.has_replied)
+        matches!(error, CallError::Request(_)) || known.is_some_and(|known| !known.may_be_blocked())
     }
 
     /// Whether a new connection to `endpoint` may help after `error`. If it is a load balancer, the old one stays with
@@ -131,25 +143,38 @@ impl Router {
         self.start = first.unwrap_or(self.start);
     }
 
-    /// Where to send `request`: to the leader if it is known, else to the endpoint after `tried`.
-    pub fn route(&self, request: &Request, tried: Option<&Endpoint>) -> Route {
+    /// Where to send `request`: to the leader if it is known, else to the next endpoint after the `failed` attempt.
+    pub fn route(&self, request: &Request, failed: Option<&Route>) -> Route {
         if let Some(Leader { endpoint, through }) = self.leader(request) {
             return Route {
                 endpoint: through.as_ref().unwrap_or(endpoint).clone(),
                 expected: true,
                 unreachable_leader: through.as_ref().map(|_| endpoint.clone()),
+                last_turn: None,
             };
         }
-        let from = tried
-            .and_then(|tried| self.place(tried))
-            .map_or(self.start, |at| at + 1);
-        let at = self.next_from(from);
+        let turn = failed.map(|failed| failed.last_turn.as_ref().unwrap_or(&failed.endpoint));
+        let from = turn.and_then(|turn| self.place(turn)).map_or(self.start, |at| at + 1);
+        let next = self.next_from(from);
+        let alias = self.alias_before(next, failed);
+        let at = alias.unwrap_or(next);
         let known = &self.known[at];
         Route {
             endpoint: known.endpoint.clone(),
             expected: !known.suspect && self.leaders.is_empty() && at == self.start,
             unreachable_leader: None,
+            last_turn: alias.and(turn).cloned(),
         }
+    }
+
+    /// An alias that gets an attempt before the endpoint at `next`, if that one may be blocked. The timeouts of all
+    /// blocked nodes in a row could use up a lease.
+    fn alias_before(&self, next: usize, failed: Option<&Route>) -> Option<usize> {
+        let is_alias = |failed: &Route| self.place(&failed.endpoint).is_some_and(|at| self.known[at].is_alias);
+        if !self.known[next].may_be_blocked() || failed.is_some_and(is_alias) {
+            return None;
+        }
+        self.known.iter().position(|known| known.is_alias && !known.suspect)
     }
 
     /// The first endpoint from `from` on, in circular order. Endpoints that are not members any more are skipped while
@@ -198,7 +223,10 @@ impl Router {
     /// do those for a leader that it knows to be replaced.
     pub fn record_status(&mut self, endpoint: &Endpoint, status: &NodeStatus) {
         let Some(at) = self.place(endpoint) else { return };
-        self.known[at].note_reply();
+        let members: Vec<_> = addresses(status).flat_map(Endpoint::parse).collect();
+        let known = &mut self.known[at];
+        known.is_alias = known.given && !members.is_empty() && !members.contains(endpoint);
+        known.note_reply();
         for replica in &status.partitions {
             let Some(known) = self.leaders.get_mut(replica.partition.0 as usize) else {
                 continue;
@@ -299,16 +327,19 @@ impl Router {
     }
 
     /// Follows the leader hint in a reply of `endpoint`. If the leader does not reply to this client, `endpoint` gets
-    /// the next requests for it.
+    /// the next requests for it. An alias also gets them until the leader has replied for the first time.
     fn redirected(&mut self, request: &Request, endpoint: &Endpoint, hint: Option<&LeaderHint>) -> bool {
+        let mut is_alias = false;
         if let Some(at) = self.place(endpoint) {
             self.known[at].note_reply();
+            is_alias = self.known[at].is_alias;
         }
         let named = hint.and_then(|hint| Endpoint::parse(&hint.address).ok());
         let leader = named.and_then(|named| {
             let at = self.learn(named.clone())?;
+            let may_be_silent = self.known[at].suspect || (is_alias && self.known[at].may_be_blocked());
             // If all nodes advertise 127.0.0.1, the hint names the node that sent it. That node must forward.
-            let through = (self.known[at].suspect || named == *endpoint).then(|| endpoint.clone());
+            let through = (may_be_silent || named == *endpoint).then(|| endpoint.clone());
             Some(Leader {
                 endpoint: named,
                 through,

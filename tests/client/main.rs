@@ -7,6 +7,7 @@
 
 mod acquisition;
 mod attempts;
+mod balancer;
 mod cluster;
 mod executor;
 mod guards;

@@ -91,14 +91,14 @@ impl Client {
     /// Makes attempts until there is an outcome, or until `retry` gives up.
     async fn perform_with(&self, request: &Request, mut retry: Retry) -> Result<Answer, ClientError> {
         let core = &*self.core;
-        let (mut tried, mut now) = (None, retry.start());
+        let (mut failed, mut now) = (None, retry.start());
         if self.must_find_cluster() {
             // Boxed, because it is large and rarely needed.
             Box::pin(self.find_cluster(retry.timeout())).await?;
             now = self.now();
         }
         loop {
-            let route = lock(&core.router).route(request, tried.as_ref());
+            let route = lock(&core.router).route(request, failed.as_ref());
             let timeout = retry.attempt_timeout(route.endpoint.as_str(), now);
             match self.send(request, &route, now, timeout).await {
                 Ok(answer) => {
@@ -111,21 +111,18 @@ impl Client {
                     Next::GiveUp => return Err(self.explain(retry.into_error(&self.endpoints_text()))),
                 },
             }
-            tried = Some(route.endpoint);
+            failed = Some(route);
             now = self.now();
         }
     }
 
     fn after_failure(&self, retry: &mut Retry, request: &Request, route: &Route, error: CallError) -> Next {
-        let (endpoint, redirected) = (
-            &route.endpoint,
-            lock(&self.core.router).record_failure(request, route, &error),
-        );
-        retry.set_tests_credentials(
-            endpoint.as_str(),
-            lock(&self.core.router).tests_credentials(endpoint, &error),
-        );
-        if lock(&self.core.router).should_reconnect(endpoint, &error) {
+        let (endpoint, mut router) = (&route.endpoint, lock(&self.core.router));
+        let redirected = router.record_failure(request, route, &error);
+        retry.set_tests_credentials(endpoint.as_str(), router.tests_credentials(endpoint, &error));
+        let should_reconnect = router.should_reconnect(endpoint, &error);
+        drop(router);
+        if should_reconnect {
             self.core.env.caller.reconnect(endpoint.as_str());
         }
         if matches!(request, Request::Command(Command::Lock(_))) && !error.is_definite() {

@@ -1,0 +1,154 @@
+//! A client whose only endpoint is a load balancer.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use kapu::admin::AdminCaller;
+use kapu::client::{CallOptions, Caller};
+use kapu::clock::{BoxFuture, Clock};
+use kapu::env::Spawn;
+use kapu::error::CallError;
+use kapu::lock::Outcome;
+use kapu::status::NodeStatus;
+
+use super::cluster::{Health, address};
+use super::*;
+
+const BALANCER: &str = "balancer:1";
+
+/// The balancer sends all calls to node 0.
+struct Network {
+    world: World,
+    cluster: Cluster,
+    /// Whether a firewall drops the packets to the nodes.
+    has_firewall: bool,
+    /// Whether node 0 knows no leader.
+    is_cut_off: AtomicBool,
+}
+
+impl Network {
+    fn drop_packets<T>(&self, endpoint: &str, timeout: Duration) -> BoxFuture<'static, Result<T, CallError>> {
+        let (timer, endpoint, reason) = (self.world.sleep(timeout), endpoint.to_owned(), "no reply".to_owned());
+        Box::pin(async move {
+            timer.await;
+            Err(CallError::Unreachable { endpoint, reason })
+        })
+    }
+}
+
+impl AdminCaller for Network {
+    fn status(&self, endpoint: &str, timeout: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
+        match endpoint {
+            BALANCER => self.cluster.status(&address(0), timeout),
+            _ if self.has_firewall => self.drop_packets(endpoint, timeout),
+            _ => self.cluster.status(endpoint, timeout),
+        }
+    }
+}
+
+impl Caller for Network {
+    fn call(
+        &self,
+        endpoint: &str,
+        options: CallOptions,
+        request: Request,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Outcome, CallError>> {
+        let leader = self.cluster.lock().leaders[0];
+        match endpoint {
+            _ if self.is_cut_off.load(Relaxed) && [BALANCER, &address(0)].contains(&endpoint) => {
+                let without_leader = Cluster::new(&self.world, 1, 1);
+                without_leader.lock().leaders = vec![None];
+                without_leader.call(&address(0), options, request, timeout)
+            }
+            BALANCER => {
+                let node = leader.filter(|_| options.forward).unwrap_or(0);
+                self.cluster.call(&address(node), options, request, timeout)
+            }
+            _ if self.has_firewall => self.drop_packets(endpoint, timeout),
+            _ => self.cluster.call(endpoint, options, request, timeout),
+        }
+    }
+}
+
+/// A cluster of five nodes that node 0 leads, and a client that has learned their addresses.
+fn setup(has_firewall: bool) -> (Executor, Arc<Network>, Client) {
+    let mut executor = Executor::new();
+    let (world, cluster) = (executor.world.clone(), Cluster::new(&executor.world, 1, 1));
+    cluster.lock().health = vec![Health::Up; 5];
+    cluster.lock().members = (0..5).collect();
+    let network = Arc::new(Network {
+        world: world.clone(),
+        cluster,
+        has_firewall,
+        is_cut_off: AtomicBool::new(false),
+    });
+    let env = ClientEnv {
+        caller: network.clone(),
+        clock: Arc::new(world.clone()),
+        spawn: Arc::new(world),
+        seed: 1,
+    };
+    let client = Client::new(env, [BALANCER]).unwrap();
+    for _ in 0..2 {
+        time_request(&mut executor, &client);
+        executor.run_for(ms(11_000));
+    }
+    (executor, network, client)
+}
+
+fn time_request(executor: &mut Executor, client: &Client) -> Duration {
+    let (before, client) = (executor.world.now(), client.clone());
+    let answer = executor.block_on(async move { client.request(get("a")).await });
+    assert_eq!(answer, Ok(Outcome::LockDoesNotExist));
+    executor.world.now() - before
+}
+
+/// Symptom: a renewal was seconds late, because the client tried all nodes in a row.
+#[test]
+fn blocked_nodes_cost_no_time_while_there_is_a_leader() {
+    let (mut executor, network, client) = setup(true);
+    for leader in [0, 3, 1, 0] {
+        network.cluster.lock().leaders = vec![Some(leader)];
+        for _ in 0..3 {
+            assert!(time_request(&mut executor, &client) < ms(100), "with leader {leader}");
+            executor.run_for(ms(4000));
+        }
+    }
+}
+
+#[test]
+fn an_election_costs_the_timeout_of_only_one_blocked_node() {
+    let (mut executor, network, client) = setup(true);
+    let (cluster, timer) = (network.cluster.clone(), executor.world.sleep(ms(1000)));
+    cluster.lock().leaders = vec![None];
+    let elect = async move {
+        timer.await;
+        cluster.lock().leaders = vec![Some(2)];
+    };
+    executor.world.spawn("election", Box::pin(elect));
+    assert!(time_request(&mut executor, &client) < ms(2200));
+}
+
+#[test]
+fn without_a_firewall_the_client_soon_goes_directly_to_the_leader() {
+    let (mut executor, network, client) = setup(false);
+    network.cluster.lock().leaders = vec![Some(3)];
+    for _ in 0..3 {
+        time_request(&mut executor, &client);
+        executor.run_for(ms(1000));
+    }
+    network.is_cut_off.store(true, Relaxed);
+    // A request and its reply take 1 ms each.
+    assert_eq!(time_request(&mut executor, &client), ms(2));
+}
+
+#[test]
+fn each_node_gets_its_turn_if_the_balancer_is_of_no_use() {
+    let (mut executor, network, client) = setup(false);
+    network.is_cut_off.store(true, Relaxed);
+    let mut state = network.cluster.lock();
+    state.health[1..4].fill(Health::Down);
+    state.leaders = vec![Some(4)];
+    drop(state);
+    assert!(time_request(&mut executor, &client) < ms(2000));
+}
