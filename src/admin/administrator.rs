@@ -49,6 +49,10 @@ pub trait AdminCaller: Send + Sync {
     fn brief_status(&self, endpoint: &str, timeout: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
         self.status(endpoint, timeout)
     }
+
+    /// Opens a new connection to `endpoint`, which a load balancer may give to another node. The old one is used until
+    /// then. A transport may ignore this.
+    fn reconnect(&self, _endpoint: &str) {}
 }
 
 /// Administers the cluster at some endpoints.
@@ -295,6 +299,11 @@ impl Administrator {
                 )),
                 Err(AdminError::Unreachable(reason)) => {
                     AdminError::Unreachable(format!("cannot use the node at {endpoint}: {reason}"))
+                }
+                Err(error @ AdminError::NotLeader(NotLeader { leader: None, .. })) => {
+                    // The node may be cut off, and the endpoint may be a load balancer.
+                    self.caller.reconnect(&endpoint);
+                    error
                 }
                 Err(error) => {
                     hinted = next_endpoint(&endpoint, &error);

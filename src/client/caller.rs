@@ -62,9 +62,6 @@ pub trait Caller: AdminCaller {
     fn late_requests(&self) -> Option<BoxFuture<'static, ()>> {
         None
     }
-    /// Opens a new connection to `endpoint`, which a load balancer may give to another node. The old one is used until
-    /// then. A transport may ignore this.
-    fn reconnect(&self, _endpoint: &str) {}
     /// Tells `listener` of each forced release that a node reports, as long as it exists. A transport may do without
     /// this: then the client finds out with its next renewal.
     fn on_forced_release(&self, _listener: Weak<dyn OnForcedRelease>) {}

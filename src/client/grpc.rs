@@ -145,6 +145,10 @@ impl AdminCaller for GrpcCaller {
         let (connection, timer) = (self.connection(endpoint), self.clock.sleep(timeout));
         Box::pin(async move { connection.status(true, timer).await })
     }
+
+    fn reconnect(&self, endpoint: &str) {
+        self.connection(endpoint).reconnect();
+    }
 }
 
 impl Caller for GrpcCaller {
@@ -169,10 +173,6 @@ impl Caller for GrpcCaller {
         let trace = Some(span.trace());
         let call = trace::call_in(trace, || connection.call(options, request, deadline, timer));
         Box::pin(trace::poll_in(trace, call).inspect(|result| span.end(result)))
-    }
-
-    fn reconnect(&self, endpoint: &str) {
-        self.connection(endpoint).reconnect();
     }
 
     fn on_forced_release(&self, listener: Weak<dyn OnForcedRelease>) {

@@ -230,3 +230,43 @@ async fn a_later_copy_gets_the_whole_timeout() {
     let patient = administrator.with_timeout(PAUSE * 2100);
     patient.back_up_partition(PartitionId(0), |_| ()).await.unwrap();
 }
+
+/// A load balancer that has given the first connection to a node without a leader.
+#[derive(Default)]
+struct Balancer {
+    reconnects: AtomicUsize,
+}
+
+impl AdminCaller for Balancer {
+    fn administer(
+        &self,
+        _: &str,
+        _: ClusterId,
+        _: AdminRequest,
+        _: Duration,
+    ) -> BoxFuture<'static, Result<AdminReply, AdminError>> {
+        let no_leader = NotLeader {
+            partition: PartitionId(0),
+            partitions: 1,
+            leader: None,
+        };
+        Box::pin(ready(match self.reconnects.load(Ordering::Relaxed) {
+            0 => Err(AdminError::NotLeader(no_leader)),
+            _ => Ok(AdminReply::Done),
+        }))
+    }
+
+    fn status(&self, _: &str, _: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
+        Box::pin(pending())
+    }
+
+    fn reconnect(&self, _: &str) {
+        self.reconnects.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_gets_a_new_connection_if_the_node_knows_no_leader() {
+    let administrator = Administrator::new(Arc::new(Balancer::default()), paused::clock(), vec!["a".into()]);
+    assert_eq!(administrator.keep_node(NodeId(4)).await, Ok(()));
+}
