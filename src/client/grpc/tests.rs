@@ -320,3 +320,72 @@ async fn connections_to_ever_new_endpoints_are_bounded() {
     }
     assert!(caller.connections.lock().unwrap().len() <= limits::CLIENT_ENDPOINTS_MAX);
 }
+
+/// The test moves the time, and runs the attempts to connect.
+#[derive(Default)]
+struct Manual {
+    now: Mutex<Duration>,
+    attempts: Mutex<Vec<BoxFuture<'static, ()>>>,
+}
+
+impl Clock for Manual {
+    fn now(&self) -> Duration {
+        *self.now.lock().unwrap()
+    }
+
+    fn now_with_suspend(&self) -> Duration {
+        self.now()
+    }
+
+    fn wall(&self) -> Duration {
+        self.now()
+    }
+
+    fn sleep(&self, _: Duration) -> BoxFuture<'static, ()> {
+        SystemClock.sleep(LONG)
+    }
+}
+
+impl Spawn for Manual {
+    fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+        match name {
+            "client connect" => self.attempts.lock().unwrap().push(task),
+            _ => TokioSpawn.spawn(name, task),
+        }
+    }
+
+    fn spawn_blocking(&self, name: &'static str, _: BoxFuture<'static, ()>) {
+        panic!("the client must not block: {name}");
+    }
+}
+
+#[tokio::test]
+async fn a_working_stream_is_replaced_at_most_once_a_second_and_only_by_one_that_works() {
+    let (mut double, manual) = (Double::start().await, Arc::new(Manual::default()));
+    let (at, caller) = (
+        double.address,
+        GrpcCaller::new(manual.clone(), manual.clone(), Default::default()),
+    );
+    let connects_at = async |ms| {
+        *manual.now.lock().unwrap() = Duration::from_millis(ms);
+        caller.reconnect(&at.to_string());
+        let attempt = manual.attempts.lock().unwrap().pop();
+        futures_util::future::OptionFuture::from(attempt).await.is_some()
+    };
+    assert!(connects_at(0).await);
+    let (mut old, early) = (double.stream().await, call(&caller, at, "1", LONG));
+    let (early_id, _) = old.request().await;
+    assert!(!connects_at(999).await);
+    assert!(connects_at(1000).await);
+    let mut new = double.stream().await;
+    old.answer(early_id, "1").await;
+    assert_eq!(token(early.await.unwrap()), 1, "the old stream stays for its calls");
+
+    // From now on, the double refuses new streams.
+    double.streams.close();
+    assert!(connects_at(2000).await);
+    let late = call(&caller, at, "2", LONG);
+    let (id, name) = new.request().await;
+    new.answer(id, &name).await;
+    assert_eq!(token(late.await.unwrap()), 2);
+}
