@@ -22,8 +22,8 @@ pub enum Exit {
     No,
     /// 2: the arguments or the settings are invalid. No request was sent.
     Usage,
-    /// 69: no node was reachable within `--timeout`, the cluster was overloaded, or one of its limits is reached. The
-    /// request did not take effect.
+    /// 69: no node was reachable within `--timeout`, the cluster was overloaded, or one of its limits is reached. For
+    /// `kapu lock`, also the pause after a recovery or a restore. The request did not take effect.
     Unavailable,
     /// 70: the request was sent, and it is not known whether, or when, it takes effect.
     Unknown,

@@ -45,7 +45,7 @@ pub struct LockArgs {
     #[arg(long, value_name = "TIME", value_parser = duration::parse, allow_hyphen_values = true)]
     at_most: Option<Duration>,
     /// Print nothing if others have the lock, and only exit with 75; and no advice. For cron, which sends a mail for
-    /// each output. The pause after a recovery or a restore is still reported
+    /// each output. The pause after a recovery or a restore is still reported, with exit code 69
     #[arg(long)]
     quiet: bool,
     #[command(flatten)]
@@ -132,6 +132,7 @@ pub async fn run(args: LockArgs, client: &Client) -> Result<Exit, Failure> {
         stop = signals.next() => return Ok(withdraw(client, &args.names, &owner, HoldId::Any, stop).await),
         guards = acquire.acquire_or_none() => finish_unlocks(client, guards).await,
     };
+    let is_paused = is_paused.load(Ordering::Relaxed);
     let failure = match guards {
         Ok(Some(guards)) => {
             let times = Times {
@@ -141,8 +142,8 @@ pub async fn run(args: LockArgs, client: &Client) -> Result<Exit, Failure> {
             };
             return work::run(&args.work.command, guards, &mut signals, times).await;
         }
-        Ok(None) if args.quiet => return Ok(Exit::Busy),
-        Ok(None) => not_free(&args, client, is_paused.load(Ordering::Relaxed)).await,
+        Ok(None) if args.quiet => return Ok(exit_without_lock(is_paused)),
+        Ok(None) => not_free(&args, client, is_paused).await,
         Err(error @ ClientError::Unknown { .. }) => return Err(unknown_result(&args, &owner, error)),
         Err(error) => error.into(),
     };
@@ -174,6 +175,11 @@ fn unknown_result(args: &LockArgs, owner: &Owner, error: ClientError) -> Failure
     }
 }
 
+/// For scripts, [`Exit::Busy`] means that another machine runs the command. During the pause, none can start it.
+const fn exit_without_lock(is_paused: bool) -> Exit {
+    if is_paused { Exit::Unavailable } else { Exit::Busy }
+}
+
 async fn not_free(args: &LockArgs, client: &Client, is_paused: bool) -> Failure {
     let client = client.with_timeout(WITHDRAW_MAX);
     let get = async |name: &Resource| {
@@ -203,7 +209,7 @@ async fn not_free(args: &LockArgs, client: &Client, is_paused: bool) -> Failure 
         wait => format!(" within {wait:?}"),
     };
     Failure::new(
-        Exit::Busy,
+        exit_without_lock(is_paused),
         format_args!("{} was not free{within}: {reason}", args.names()),
     )
 }

@@ -211,8 +211,8 @@ The command gets KAPU_RESOURCE, KAPU_OWNER, KAPU_FENCING_TOKEN and KAPU_SLOT as 
 several locks, all except KAPU_OWNER are lists in the order as typed, with spaces.
 If a lock is lost, the command receives SIGTERM immediately, and SIGKILL after --grace.
 Exits with the code of the command, with 75 if the lock was not free in time, with 69 if the
-cluster is not reachable or has reached a limit, with 76 if the lock was lost, and with 130 or
-143 after Ctrl-C or SIGTERM during the wait.")]
+cluster is not reachable, has reached a limit, or pauses after a recovery or a restore, with 76
+if the lock was lost, and with 130 or 143 after Ctrl-C or SIGTERM during the wait.")]
     Lock(lock::LockArgs),
     /// Elect one machine of a group, and run a command there
     #[command(after_help = "Example, on each of several machines:

@@ -186,7 +186,10 @@ def test_during_the_pause_an_extension_needs_its_token(tmp_path):
 
 
 def test_commands_that_want_a_lock_report_the_pause(tmp_path):
-    """Symptom: a wait was silent, and with --quiet a nightly job ran on no machine, without a mail."""
+    """Symptom: a wait was silent, and with --quiet a nightly job ran on no machine, without a mail.
+
+    Later, the exit code 75 still told a scheduler that another machine ran the job.
+    """
     with Cluster(tmp_path, []) as cluster:
         node, file = back_up_and_lose_the_disk(cluster)
         kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "1")
@@ -195,9 +198,9 @@ def test_commands_that_want_a_lock_report_the_pause(tmp_path):
         pause = "no locks are granted for another"
         for name, reason in ("a", "the cluster pauses, and it is held by x"), ("free", "the cluster pauses;"):
             lock = [name, "--endpoints", node.address]
-            said = kapu("lock", *lock, "--wait=1s", "--", "true", code=75)
+            said = kapu("lock", *lock, "--wait=1s", "--", "true", code=69)
             assert said.count(pause) == 1 and f"within 1s: {reason}" in said
-            assert pause in kapu("lock", *lock, "--quiet", "--at-least=1m", "--", "true", code=75)
+            assert pause in kapu("lock", *lock, "--quiet", "--at-least=1m", "--", "true", code=69)
             assert kapu("try-lock", *lock, "--wait=1s", code=1).count(pause) == 1
 
 
