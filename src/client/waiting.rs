@@ -44,3 +44,24 @@ impl Waiting {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{FencingToken, Owner};
+
+    #[test]
+    fn a_busy_lock_is_reported_as_a_wait_without_a_place_unless_the_wait_is_over() {
+        let holder = Holder {
+            owner: Owner::new(b"a").unwrap(),
+            info: Default::default(),
+            fencing_token: FencingToken(1),
+            held_for_ms: 0,
+            expires_in_ms: 1,
+            is_lost: false,
+        };
+        let busy = Outcome::Busy(holder.clone());
+        assert_eq!(Waiting::of(&busy, true), Some(Waiting::WithoutPlace { holder }));
+        assert_eq!(Waiting::of(&busy, false), None);
+    }
+}

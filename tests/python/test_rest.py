@@ -110,6 +110,21 @@ def test_the_examples_use_the_next_node_and_need_none_to_end(follower, name):
     assert follower.holder(name)["fencing_token"] == token
 
 
+def test_the_examples_wait_out_a_pause_at_one_node(follower, name):
+    example, urls = run_python_examples(follower), []
+
+    def post(url, **options):
+        urls.append(url)
+        if len(urls) > 2:
+            return requests.post(url, **options)
+        return types.SimpleNamespace(status_code=503, text='{"type":"urn:kapu:paused"}')
+
+    example["requests"] = types.SimpleNamespace(post=post, RequestException=requests.RequestException)
+    example["NODES"].append(f"http://{free_address()}")
+    assert example["take"]({"resource": name, "owner": "a"}, LONG_MS) == follower.holder(name)["fencing_token"]
+    assert urls == [f"{follower.url}/v1/lock"] * 3
+
+
 def test_the_examples_do_not_wait_in_line_at_a_node_that_hangs(follower, name):
     """Symptom: if the first node hung, a free lock took 65 s."""
     example = run_python_examples(follower)
