@@ -26,7 +26,7 @@ use crate::error::{AdminError, CallError, Denied, RequestError};
 use crate::lock::{Command, ForcedRelease, HoldId, Outcome, Request};
 use crate::security::Access;
 use crate::server::ConnectionState;
-use crate::service::{CallContext, LateRequests, OutcomeCallback, TIMEOUT_DEFAULT};
+use crate::service::{CallContext, LEADER_CHECK_INTERVAL, LateRequests, OutcomeCallback, TIMEOUT_DEFAULT};
 use crate::status::NodeStatus;
 use crate::trace;
 use crate::types::{ClusterId, Identity, NodeId, PartitionId, Resource, Term};
@@ -34,9 +34,6 @@ use crate::wire::timeout_for_node;
 
 /// The header or metadata with the client address of the leader.
 pub const LEADER_KEY: &str = "kapu-leader-address";
-
-/// How often a call with late requests looks for a new leader.
-const TERM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The replies of a gRPC stream.
 pub type Replies<T> = BoxStream<'static, Result<T, Status>>;
@@ -403,7 +400,7 @@ impl Caller for ProxyCaller {
         Some(Box::pin(async move {
             let clock = &port.options.clock;
             while late.can_take_effect(clock.now_with_suspend(), port.backend.leader_term(late.partition)) {
-                clock.sleep(TERM_CHECK_INTERVAL).await;
+                clock.sleep(LEADER_CHECK_INTERVAL).await;
             }
         }))
     }

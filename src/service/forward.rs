@@ -43,9 +43,9 @@ const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(80);
 /// How long an attempt still waits for the old leader after the election of a new one.
 const OLD_LEADER_GRACE: Duration = Duration::from_millis(200);
-/// How often an attempt checks whether its partition still has a leader. It must poll: without a replica of the
-/// partition, this node gets no notification when the leader is lost.
-const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a call checks which node leads its partition. It must poll: without a replica of the partition, this node
+/// gets no notification when the leader is lost.
+pub const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout of a forwarded administration or status request. It ends before that of the client.
 const ADMIN_TIMEOUT: Duration = ADMIN_TIMEOUT_MAX.saturating_sub(Duration::from_millis(500));
 

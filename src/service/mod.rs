@@ -19,7 +19,7 @@ mod unreachable;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-pub use forward::{CallContext, Forwarder, TIMEOUT_DEFAULT};
+pub use forward::{CallContext, Forwarder, LEADER_CHECK_INTERVAL, TIMEOUT_DEFAULT};
 pub use handle::{LockHandle, OutcomeCallback};
 pub use late::{Late, LateRequests};
 
