@@ -96,7 +96,7 @@ impl Credentials {
     /// Sends the token in this file.
     ///
     /// # Errors
-    /// [`FileError`] if it cannot be read.
+    /// [`FileError`] if it cannot be read, or is empty.
     pub fn with_token_file(self, path: &Path) -> Result<Self, FileError> {
         if path.to_string_lossy().starts_with(TOKEN_PREFIX) {
             return Err(FileError::new(
@@ -104,7 +104,7 @@ impl Credentials {
                 "it is a token; give that in KAPU_TOKEN",
             ));
         }
-        file::read(path)?;
+        read_token(path)?;
         Ok(Self {
             token: Some(TokenSource::File(path.to_owned())),
             ..self
@@ -115,8 +115,17 @@ impl Credentials {
         Ok(match &self.token {
             None => None,
             Some(TokenSource::Given(token)) => Some(token.clone()),
-            Some(TokenSource::File(path)) => Some(Token::new(&file::read(path)?)),
+            Some(TokenSource::File(path)) => Some(read_token(path)?),
         })
+    }
+}
+
+/// The file may be empty for a moment while it is replaced. Nodes would refuse that, and the client would give up.
+fn read_token(path: &Path) -> Result<Token, FileError> {
+    let token = Token::new(&file::read(path)?);
+    match token.secret() {
+        "" => Err(FileError::new(path, "it is empty, but must contain a token")),
+        _ => Ok(token),
     }
 }
 

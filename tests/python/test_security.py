@@ -1,6 +1,8 @@
 """Permissions, reloads and the audit log, with real nodes."""
 
 import contextlib
+import json
+import os
 import queue
 import re
 import resource
@@ -17,7 +19,7 @@ from etcd import lock_pb2 as etcd_lock
 from etcd.lock_pb2_grpc import LockStub
 from kapu.v1 import lock_pb2, lock_pb2_grpc
 
-from nodes import LONG_MS, TIMEOUT, Cluster, kapu, poll
+from nodes import LONG_MS, TIMEOUT, Cluster, environment, kapu, poll
 from secure import SecureCluster, User
 
 
@@ -482,3 +484,31 @@ def test_credentials_in_a_wrong_form_get_advice(secure):
         reply = node.send("GET", "/v1/status", **user.options | wrong)
         assert reply.status_code == 401 and "send `Bearer TOKEN`" in reply.text
     assert "give the folder" in User(secure.certs / "ca.crt").run(node, "status", code=2)
+
+
+@contextlib.contextmanager
+def running(user, node, *arguments):
+    """A process of `kapu` with the TLS folder of this user."""
+    command = [os.environ["KAPU_BINARY"], "--endpoints", node.address, "--tls-dir", user.folder, *arguments]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment()) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def test_a_watch_outlasts_an_empty_token_file(tmp_path, threads):
+    """Symptom: while the file was replaced, the client sent an empty token, and ended with 77."""
+    with SecureCluster(tmp_path, []) as cluster:
+        [node], file, before = cluster.nodes, tmp_path / "user.token", cluster.access.read_text()
+        user = cluster.with_token("user", 'see = [""]')
+        with running(user, node, "--token-file", file, "--timeout=1s", "watch", "a") as watcher:
+            assert b"watching" in threads.submit(watcher.stderr.readline).result(TIMEOUT)
+            file.write_text("")
+            assert "it is empty" in user.run(node, "--token-file", file, "status", code=2)
+            cluster.access.write_text(before)
+            assert b"it is empty" in threads.submit(watcher.stderr.readline).result(TIMEOUT)
+            file.unlink()
+            cluster.with_token("user", 'see = [""]')
+            node.post("/v1/lock", resource="a", owner="a", ttl_ms=LONG_MS)
+            assert b"granted" in threads.submit(watcher.stdout.readline).result(TIMEOUT)
