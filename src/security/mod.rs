@@ -16,6 +16,8 @@ mod access_list;
 mod authenticator;
 mod certificate;
 pub(crate) mod channel;
+#[cfg(feature = "node")]
+mod client_chain;
 mod credentials;
 mod file;
 mod stream;
@@ -32,6 +34,8 @@ pub(crate) use authenticator::Authenticated;
 #[cfg(feature = "node")]
 pub use authenticator::{Authenticator, Evidence, Security};
 pub use certificate::Certificate;
+#[cfg(feature = "node")]
+pub(crate) use client_chain::ClientChain;
 pub use credentials::{Credentials, TOKEN_PREFIX, TOKEN_VARIABLE, Token};
 pub use file::FileError;
 #[cfg(feature = "cli")]

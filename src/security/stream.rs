@@ -128,6 +128,18 @@ impl Stream {
             .certificate(secured.stream.get_ref().1.peer_certificates()?)
     }
 
+    /// The certificates with which the other side has connected to this node.
+    #[cfg(feature = "node")]
+    pub fn client_chain(&self) -> Option<super::ClientChain> {
+        let Self::Tls(secured) = self else { return None };
+        let certificates = secured.stream.get_ref().1.peer_certificates()?.to_vec();
+        Some(super::ClientChain::new(
+            secured.tls.clone(),
+            certificates,
+            secured.verified,
+        ))
+    }
+
     pub fn socket(&self) -> &TcpStream {
         match self {
             Self::Plain(socket) => socket,

@@ -198,6 +198,11 @@ pub(super) struct Revision {
 }
 
 impl Revision {
+    #[cfg(feature = "node")]
+    pub const fn files(self) -> u64 {
+        self.files
+    }
+
     /// Whether a check must be repeated. Each connection has its own time, so they do not all compute at once.
     pub const fn is_outdated_by(self, now: Self, interval: Duration) -> bool {
         self.files != now.files || now.seconds >= self.seconds + interval.as_secs()

@@ -69,7 +69,7 @@ impl Handshakes {
                 Err(io::ErrorKind::PermissionDenied.into())
             }
             Ok(stream) => {
-                state.set_tls(stream.certificate());
+                state.set_tls(&stream);
                 // A client may connect long before its first call.
                 if let Some(authenticator) = self.security.authenticator.clone().filter(|_| !self.is_for_peers)
                     && let Ok(client) = Authenticated::new(authenticator, Evidence::new(stream.certificate(), None))

@@ -15,7 +15,7 @@ use super::open_streams::{OpenStream, TooManyStreams};
 use super::port_limits::{ConnectionLimits, PortLimits, PortUsage};
 use super::queued_calls::QueueOfConnection;
 use crate::limits;
-use crate::security::{Authenticated, Certificate, Evidence, Identity};
+use crate::security::{Authenticated, Certificate, ClientChain, Denied, Evidence, Identity, Stream};
 
 /// A service finds it in the extensions of a request. Cheap to clone.
 #[derive(Clone, Default)]
@@ -35,6 +35,7 @@ struct Shared {
     refusals: AtomicUsize,
     /// Set by a TLS handshake.
     certificate: OnceLock<Option<Certificate>>,
+    chain: OnceLock<ClientChain>,
     waiters: OnceLock<Arc<Semaphore>>,
     stream_permits: OnceLock<Arc<Semaphore>>,
     lease_permits: OnceLock<Arc<Semaphore>>,
@@ -66,8 +67,16 @@ impl ConnectionState {
         self.0.remote_address
     }
 
-    pub(super) fn set_tls(&self, certificate: Option<Certificate>) {
-        self.0.certificate.get_or_init(|| certificate);
+    pub(super) fn set_tls(&self, stream: &Stream) {
+        self.0.certificate.get_or_init(|| stream.certificate());
+        if let Some(chain) = stream.client_chain() {
+            self.0.chain.get_or_init(|| chain);
+        }
+    }
+
+    /// Refuses a client whose certificate was revoked after it has connected.
+    pub fn verify_certificate(&self) -> Result<(), Denied> {
+        self.0.chain.get().map_or(Ok(()), ClientChain::verify)
     }
 
     /// Whether the connection uses TLS.

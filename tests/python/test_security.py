@@ -14,6 +14,7 @@ import time
 
 import grpc
 import pytest
+import requests
 from etcd import lease_pb2, lease_pb2_grpc
 from etcd import lock_pb2 as etcd_lock
 from etcd.lock_pb2_grpc import LockStub
@@ -512,3 +513,25 @@ def test_a_watch_outlasts_an_empty_token_file(tmp_path, threads):
             cluster.with_token("user", 'see = [""]')
             node.post("/v1/lock", resource="a", owner="a", ttl_ms=LONG_MS)
             assert b"granted" in threads.submit(watcher.stdout.readline).result(TIMEOUT)
+
+
+@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
+def test_a_waiter_whose_certificate_is_revoked_gets_at_most_a_short_lease(secure, name):
+    """Symptom: its idle connection of HTTP/2 stayed open for a few seconds, and the node gave it the whole lease."""
+    node, user = secure.follower(), secure.with_certificate("waiter", 'use = [""]')
+    node.post("/v1/lock", resource=name, owner="first", ttl_ms=LONG_MS)
+    body = json.dumps({"resource": name, "owner": "revoked", "ttl_ms": 3_600_000, "wait_ms": LONG_MS})
+    curl = ["curl", "--silent", "--noproxy", "*", "--cacert", "ca.crt", "--cert", "tls.crt", "--key", "tls.key"]
+    with subprocess.Popen([*curl, "--http2", f"{node.url}/v1/lock", "--data", body], cwd=user.folder) as waiter:
+        try:
+            poll(lambda: node.waiters(name))
+            kapu("certs", "revoke", secure.certs, "waiter")
+            node.reload()
+            with pytest.raises(requests.ConnectionError):
+                poll(lambda: not node.send_once("GET", "/livez", **user.options))
+            node.post("/v1/unlock", resource=name, owner="first")
+            waiter.wait(TIMEOUT)
+        finally:
+            waiter.kill()
+    holder = node.holder(name)
+    assert holder is None or holder["expires_in_ms"] <= 15_000
