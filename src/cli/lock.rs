@@ -169,7 +169,7 @@ fn unknown_result(args: &LockArgs, owner: &Owner, error: ClientError) -> Failure
     Failure {
         message: format!(
             "{error}. So owner {owner} may block {names} for up to {time:?}, although the command has not run; \
-             run `kapu unlock NAME --owner {owner}` for each name"
+             run `kapu unlock NAME --owner {owner}` for each name, or `kapu force-release` if that is not permitted"
         ),
         ..error.into()
     }

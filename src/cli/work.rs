@@ -226,9 +226,10 @@ fn is_by_signal(exit: Exit) -> bool {
 /// Which lock is lost, and why.
 fn describe_loss(guards: &LockGuards) -> String {
     let lost = guards.guards().iter().filter(|guard| !guard.is_held()).map(|guard| {
-        let why = match guard.has_expired() {
-            true => "was not renewed in time",
-            false => "was released by another program, for example with `kapu force-release`",
+        let why = match (guard.has_expired(), guard.renewal_denied()) {
+            (true, Some(denied)) => &format!("was not renewed: {denied}"),
+            (true, None) => "was not renewed in time",
+            (false, _) => "was released by another program, for example with `kapu force-release`",
         };
         format!("{} (token {}) {why}", guard.resource(), guard.fencing_token())
     });
@@ -248,8 +249,12 @@ fn warn(guards: &LockGuards, warned: &mut bool) {
     match (late, *warned) {
         (Some(guard), false) => {
             let (name, left) = (guard.resource(), guard.expires_in().as_secs_f32());
+            let why = match guard.renewal_denied() {
+                Some(denied) => &format!(": {denied}. Unless that is corrected"),
+                None => "; unless the cluster answers",
+            };
             note(format_args!(
-                "the lease of {name} cannot be renewed; unless the cluster answers before, the command will be stopped in {left:.1} s"
+                "the lease of {name} cannot be renewed{why} before, the command will be stopped in {left:.1} s"
             ));
         }
         (None, true) if guards.is_held() => note("the lease is renewed again"),

@@ -17,6 +17,7 @@ use super::ClientError;
 use super::client::Client;
 use super::lease::Lease;
 use crate::clock::{SUSPEND_CHECK, millis};
+use crate::error::Denied;
 use crate::limits;
 use crate::lock::{Command, HoldId, Outcome, Request};
 use crate::types::{FencingToken, Owner, Resource};
@@ -67,6 +68,8 @@ struct State {
     ended: bool,
     /// The number of waiters in the last reply.
     waiters: u64,
+    /// Why the cluster has refused a renewal since the last successful one.
+    denied: Option<Denied>,
     /// Until this time, nobody else gets the lock, also if it is released.
     at_least_until: Duration,
     /// At this time, the lock is lost.
@@ -79,6 +82,7 @@ impl LockGuard {
             lease,
             ended: false,
             waiters: 0,
+            denied: None,
             at_least_until: Duration::ZERO,
             at_most_until: Duration::MAX,
         });
@@ -177,6 +181,13 @@ impl LockGuard {
     pub fn is_late(&self) -> bool {
         let renewed = self.held.state.borrow().lease.sent();
         self.is_held() && self.held.client.now() >= renewed.saturating_add(self.held.grant.ttl / 2)
+    }
+
+    /// The reason, if the cluster has not accepted the credentials of the client since the last successful renewal.
+    /// Renewals in the background continue until the lease ends, because an operator may correct that.
+    #[must_use]
+    pub fn renewal_denied(&self) -> Option<Denied> {
+        self.held.state.borrow().denied.clone()
     }
 
     /// The name of the lock.
@@ -346,7 +357,8 @@ impl Held {
     pub async fn extend(&self, timeout: Duration) -> Result<bool, ClientError> {
         let lease = self.grant.ttl.max(self.at_least_left());
         let request = Request::Command(self.extend_command(lease, false));
-        let answer = self.client.perform(&request, timeout).await?;
+        let answer = self.client.perform(&request, timeout).await;
+        let answer = answer.inspect_err(|error| self.renewal_failed(error))?;
         match answer.outcome {
             Outcome::Extended {
                 fencing_token,
@@ -362,9 +374,16 @@ impl Held {
     /// Applies a renewal, unless the guard was lost in the meantime: a loss that was reported must stay.
     pub fn extended(&self, sent: Duration, expires_in_ms: u64, waiters: u64) {
         self.state.send_if_modified(|state| {
-            state.waiters = waiters;
+            (state.waiters, state.denied) = (waiters, None);
             state.renew(self.client.now(), sent, expires_in_ms)
         });
+    }
+
+    /// Keeps the error for [`LockGuard::renewal_denied`], if it is of that kind.
+    pub fn renewal_failed(&self, error: &ClientError) {
+        if let ClientError::Denied(denied) = error {
+            self.state.send_modify(|state| state.denied = Some(denied.clone()));
+        }
     }
 
     /// The program has finished.
@@ -439,6 +458,7 @@ mod tests {
             lease: Lease::granted(Duration::ZERO, 3000),
             ended: false,
             waiters: 0,
+            denied: None,
             at_least_until: Duration::ZERO,
             at_most_until: Duration::MAX,
         };

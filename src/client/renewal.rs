@@ -264,7 +264,12 @@ async fn renew(group: Group, locks: Vec<Numbered>) -> Done {
             let request = keep_alive(&locks);
             tokio::select! {
                 biased;
-                answer = client.perform(&request, left) => apply(&locks, answer.ok()),
+                answer = client.perform(&request, left) => {
+                    if let Err(error) = &answer {
+                        locks.iter().for_each(|(_, held)| held.renewal_failed(error));
+                    }
+                    apply(&locks, answer.ok())
+                }
                 () = renewed(&locks) => Vec::new(),
                 // The program has released a lock, and another attempt would prolong it. The next request is without
                 // it.

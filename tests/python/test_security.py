@@ -535,3 +535,13 @@ def test_a_waiter_whose_certificate_is_revoked_gets_at_most_a_short_lease(secure
             waiter.kill()
     holder = node.holder(name)
     assert holder is None or holder["expires_in_ms"] <= 15_000
+
+
+def test_a_holder_says_why_its_renewals_are_refused(secure, name, threads):
+    """Symptom: the messages blamed a cluster that does not answer."""
+    node, user = secure.follower(), secure.with_certificate("demoted", f'use = ["{name}"]')
+    with running(user, node, "lock", name, "--ttl=6s", "--", "sh", "-c", "echo; exec sleep 600") as holder:
+        assert threads.submit(holder.stdout.readline).result(TIMEOUT) == b"\n"
+        secure.access.write_text(secure.access.read_text().replace(f'use = ["{name}"]', f'see = ["{name}"]'))
+        said = holder.communicate(timeout=TIMEOUT)[1].decode()
+        assert holder.returncode == 76 and 'was not renewed: the identity "demoted" lacks' in said
