@@ -25,9 +25,9 @@ struct Known {
     /// It has replied before. The outcomes of expected routes are not recorded, so a leader may get this only with its
     /// next status.
     has_replied: bool,
-    /// Its last status has listed the nodes, but not this address. So it may be a load balancer, and a firewall may
-    /// drop the packets to the nodes.
-    is_alias: bool,
+    /// The node that has sent its last status, if that status did not list this address. The endpoint is then an
+    /// *alias*. It may be a load balancer, and a firewall may drop the packets to the nodes.
+    alias_of: Option<Endpoint>,
 }
 
 impl Known {
@@ -38,7 +38,7 @@ impl Known {
             given,
             replaced: false,
             has_replied: false,
-            is_alias: false,
+            alias_of: None,
         }
     }
 
@@ -59,7 +59,7 @@ pub struct Route {
     pub endpoint: Endpoint,
     /// An outcome from this endpoint changes no route, so the call of [`Router::answered`] can be skipped.
     pub expected: bool,
-    /// The leader, if this client cannot reach it. The endpoint must then forward the request.
+    /// The leader, if this client cannot reach it, or has never reached it. The endpoint must then forward the request.
     pub unreachable_leader: Option<Endpoint>,
     /// If this attempt is out of turn: the endpoint that had the last turn.
     pub last_turn: Option<Endpoint>,
@@ -71,6 +71,15 @@ struct Leader {
     endpoint: Endpoint,
     /// The node that forwards requests to it, if it does not reply to this client.
     through: Option<Endpoint>,
+}
+
+impl Leader {
+    fn direct(endpoint: &Endpoint) -> Self {
+        Self {
+            endpoint: endpoint.clone(),
+            through: None,
+        }
+    }
 }
 
 /// What a client knows about the endpoints and leaders of a cluster.
@@ -121,8 +130,7 @@ impl Router {
     /// Whether this failure counts when the client decides that its credentials are wrong. It does not count at an
     /// address that was learned and never reached: behind a load balancer, nodes may be blocked, or have another CA.
     pub fn tests_credentials(&self, endpoint: &Endpoint, error: &CallError) -> bool {
-        let known = self.place(endpoint).map(|at| &self.known[at]);
-        matches!(error, CallError::Request(_)) || known.is_some_and(|known| !known.may_be_blocked())
+        matches!(error, CallError::Request(_)) || self.get(endpoint).is_some_and(|known| !known.may_be_blocked())
     }
 
     /// Whether a new connection to `endpoint` may help after `error`. If it is a load balancer, the old one stays with
@@ -134,7 +142,7 @@ impl Router {
         };
         let is_member = |known: &Known| self.revision > 0 && !known.replaced;
         let may_be_balancer = |known: &Known| known.given && !is_member(known);
-        is_useless_node && self.place(endpoint).is_some_and(|at| may_be_balancer(&self.known[at]))
+        is_useless_node && self.get(endpoint).is_some_and(may_be_balancer)
     }
 
     /// Requests without a known leader begin at the earliest endpoint in the list that has replied.
@@ -150,7 +158,7 @@ impl Router {
                 endpoint: through.as_ref().unwrap_or(endpoint).clone(),
                 expected: true,
                 unreachable_leader: through.as_ref().map(|_| endpoint.clone()),
-                last_turn: None,
+                last_turn: through.as_ref().and(failed).and_then(|failed| failed.last_turn.clone()),
             };
         }
         let turn = failed.map(|failed| failed.last_turn.as_ref().unwrap_or(&failed.endpoint));
@@ -170,11 +178,13 @@ impl Router {
     /// An alias that gets an attempt before the endpoint at `next`, if that one may be blocked. The timeouts of all
     /// blocked nodes in a row could use up a lease.
     fn alias_before(&self, next: usize, failed: Option<&Route>) -> Option<usize> {
-        let is_alias = |failed: &Route| self.place(&failed.endpoint).is_some_and(|at| self.known[at].is_alias);
-        if !self.known[next].may_be_blocked() || failed.is_some_and(is_alias) {
+        if !self.known[next].may_be_blocked() || failed.is_some_and(|failed| self.is_alias(&failed.endpoint)) {
             return None;
         }
-        self.known.iter().position(|known| known.is_alias && !known.suspect)
+        let is_down = |node| self.get(node).is_some_and(|node| node.has_replied && node.suspect);
+        self.known
+            .iter()
+            .position(|known| !known.suspect && known.alias_of.as_ref().is_some_and(|node| !is_down(node)))
     }
 
     /// The first endpoint from `from` on, in circular order. Endpoints that are not members any more are skipped while
@@ -204,13 +214,7 @@ impl Router {
         }
         let is_forwarded = |leader: &Leader| leader.through.as_ref() == Some(endpoint);
         if !self.leader(request).is_some_and(is_forwarded) {
-            self.set_leader(
-                request,
-                Some(Leader {
-                    endpoint: endpoint.clone(),
-                    through: None,
-                }),
-            );
+            self.set_leader(request, Some(Leader::direct(endpoint)));
         }
     }
 
@@ -225,7 +229,8 @@ impl Router {
         let Some(at) = self.place(endpoint) else { return };
         let members: Vec<_> = addresses(status).flat_map(Endpoint::parse).collect();
         let known = &mut self.known[at];
-        known.is_alias = known.given && !members.is_empty() && !members.contains(endpoint);
+        let is_alias = known.given && !members.is_empty() && !members.contains(endpoint);
+        known.alias_of = Endpoint::parse(&status.client_address).ok().filter(|_| is_alias);
         known.note_reply();
         for replica in &status.partitions {
             let Some(known) = self.leaders.get_mut(replica.partition.0 as usize) else {
@@ -244,9 +249,15 @@ impl Router {
     /// Records a failed attempt. Returns whether the reply names a leader, so that the next attempt can be made at
     /// once.
     pub fn record_failure(&mut self, request: &Request, route: &Route, error: &CallError) -> bool {
-        if route.unreachable_leader.is_some() && matches!(error, CallError::Request(RequestError::NotLeader(_))) {
-            // This node cannot forward the request, so the others get their turns.
-            self.set_leader(request, None);
+        if let Some(leader) = &route.unreachable_leader
+            && matches!(
+                error,
+                CallError::Request(RequestError::NotLeader(_) | RequestError::Unknown(_))
+            )
+        {
+            // This node cannot forward the request. So the leader gets it if it may reply, and else the others in turn.
+            let may_reply = *leader != route.endpoint && self.get(leader).is_some_and(|known| !known.suspect);
+            self.set_leader(request, may_reply.then(|| Leader::direct(leader)));
             return false;
         }
         self.failed(request, &route.endpoint, error)
@@ -329,15 +340,13 @@ impl Router {
     /// Follows the leader hint in a reply of `endpoint`. If the leader does not reply to this client, `endpoint` gets
     /// the next requests for it. An alias also gets them until the leader has replied for the first time.
     fn redirected(&mut self, request: &Request, endpoint: &Endpoint, hint: Option<&LeaderHint>) -> bool {
-        let mut is_alias = false;
         if let Some(at) = self.place(endpoint) {
             self.known[at].note_reply();
-            is_alias = self.known[at].is_alias;
         }
         let named = hint.and_then(|hint| Endpoint::parse(&hint.address).ok());
         let leader = named.and_then(|named| {
             let at = self.learn(named.clone())?;
-            let may_be_silent = self.known[at].suspect || (is_alias && self.known[at].may_be_blocked());
+            let may_be_silent = self.known[at].suspect || (self.is_alias(endpoint) && self.known[at].may_be_blocked());
             // If all nodes advertise 127.0.0.1, the hint names the node that sent it. That node must forward.
             let through = (may_be_silent || named == *endpoint).then(|| endpoint.clone());
             Some(Leader {
@@ -435,6 +444,14 @@ impl Router {
     fn index(&self, partition: impl FnOnce(u32) -> PartitionId) -> Option<usize> {
         let partitions = u32::try_from(self.leaders.len()).expect("at most PARTITIONS_MAX");
         (partitions > 0).then(|| partition(partitions).0 as usize)
+    }
+
+    fn is_alias(&self, endpoint: &Endpoint) -> bool {
+        self.get(endpoint).is_some_and(|known| known.alias_of.is_some())
+    }
+
+    fn get(&self, endpoint: &Endpoint) -> Option<&Known> {
+        Some(&self.known[self.place(endpoint)?])
     }
 
     fn place(&self, endpoint: &Endpoint) -> Option<usize> {

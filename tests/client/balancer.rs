@@ -23,6 +23,8 @@ struct Network {
     has_firewall: bool,
     /// Whether node 0 knows no leader.
     is_cut_off: AtomicBool,
+    /// Whether node 0 knows the leader, but cannot forward requests to it.
+    cannot_forward: AtomicBool,
 }
 
 impl Network {
@@ -54,8 +56,9 @@ impl Caller for Network {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Outcome, CallError>> {
         let leader = self.cluster.lock().leaders[0];
+        let finds_no_leader = self.is_cut_off.load(Relaxed) || (options.forward && self.cannot_forward.load(Relaxed));
         match endpoint {
-            _ if self.is_cut_off.load(Relaxed) && [BALANCER, &address(0)].contains(&endpoint) => {
+            _ if finds_no_leader && [BALANCER, &address(0)].contains(&endpoint) => {
                 let without_leader = Cluster::new(&self.world, 1, 1);
                 without_leader.lock().leaders = vec![None];
                 without_leader.call(&address(0), options, request, timeout)
@@ -75,12 +78,13 @@ fn setup(has_firewall: bool) -> (Executor, Arc<Network>, Client) {
     let mut executor = Executor::new();
     let (world, cluster) = (executor.world.clone(), Cluster::new(&executor.world, 1, 1));
     cluster.lock().health = vec![Health::Up; 5];
-    cluster.lock().members = (0..5).collect();
+    cluster.lock().members = vec![1, 2, 3, 4, 0];
     let network = Arc::new(Network {
         world: world.clone(),
         cluster,
         has_firewall,
         is_cut_off: AtomicBool::new(false),
+        cannot_forward: AtomicBool::new(false),
     });
     let env = ClientEnv {
         caller: network.clone(),
@@ -151,4 +155,43 @@ fn each_node_gets_its_turn_if_the_balancer_is_of_no_use() {
     state.leaders = vec![Some(4)];
     drop(state);
     assert!(time_request(&mut executor, &client) < ms(2000));
+}
+
+/// Symptom: the client went back to the balancer after each failure, and never tried the leader.
+#[test]
+fn the_leader_gets_the_next_attempt_if_the_balancer_cannot_forward() {
+    let (mut executor, network, client) = setup(false);
+    network.cannot_forward.store(true, Relaxed);
+    network.cluster.lock().health[1..4].fill(Health::Hung);
+    network.cluster.lock().leaders = vec![Some(4)];
+    assert!(time_request(&mut executor, &client) < ms(100));
+}
+
+#[test]
+fn a_leader_that_was_down_gets_its_turn_if_the_balancer_cannot_forward() {
+    let (mut executor, network, client) = setup(false);
+    network.cannot_forward.store(true, Relaxed);
+    let (cluster, timer) = (network.cluster.clone(), executor.world.sleep(ms(30)));
+    cluster.lock().health[1..].fill(Health::Down);
+    cluster.lock().leaders = vec![Some(4)];
+    let restart = async move {
+        timer.await;
+        cluster.lock().health[4] = Health::Up;
+    };
+    executor.world.spawn("restart", Box::pin(restart));
+    assert!(time_request(&mut executor, &client) < ms(5000));
+}
+
+/// Symptom: a hung leader cost two timeouts, because the only endpoint was another name for it.
+#[test]
+fn the_balancer_is_not_preferred_while_its_node_hangs() {
+    let (mut executor, network, client) = setup(false);
+    for leader in [4, 4, 4, 0, 0, 0] {
+        network.cluster.lock().leaders = vec![Some(leader)];
+        time_request(&mut executor, &client);
+        executor.run_for(ms(11_000));
+    }
+    network.cluster.lock().health[0] = Health::Hung;
+    network.cluster.lock().leaders = vec![Some(1)];
+    assert!(time_request(&mut executor, &client) < ms(2200));
 }
