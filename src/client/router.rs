@@ -6,7 +6,6 @@
 //! clock, and the number of endpoints and partitions that it keeps is bounded.
 
 use super::endpoint::Endpoint;
-use super::refresh::addresses;
 use crate::error::{CallError, Denied, LeaderHint, RequestError};
 use crate::limits;
 use crate::lock::Request;
@@ -25,9 +24,6 @@ struct Known {
     /// It has replied before. The outcomes of expected routes are not recorded, so a leader may get this only with its
     /// next status.
     has_replied: bool,
-    /// The node that has sent its last status, if that status did not list this address. The endpoint is then an
-    /// *alias*. It may be a load balancer, and a firewall may drop the packets to the nodes.
-    alias_of: Option<Endpoint>,
 }
 
 impl Known {
@@ -38,13 +34,7 @@ impl Known {
             given,
             replaced: false,
             has_replied: false,
-            alias_of: None,
         }
-    }
-
-    /// Whether only nodes have named this address, and it has never replied.
-    const fn may_be_blocked(&self) -> bool {
-        !self.given && !self.has_replied
     }
 
     const fn note_reply(&mut self) {
@@ -59,10 +49,8 @@ pub struct Route {
     pub endpoint: Endpoint,
     /// An outcome from this endpoint changes no route, so the call of [`Router::answered`] can be skipped.
     pub expected: bool,
-    /// The leader, if this client cannot reach it, or has never reached it. The endpoint must then forward the request.
+    /// The leader, if this client cannot reach it. The endpoint must then forward the request.
     pub unreachable_leader: Option<Endpoint>,
-    /// If this attempt is out of turn: the endpoint that had the last turn.
-    pub last_turn: Option<Endpoint>,
 }
 
 /// The leader of a partition.
@@ -71,15 +59,6 @@ struct Leader {
     endpoint: Endpoint,
     /// The node that forwards requests to it, if it does not reply to this client.
     through: Option<Endpoint>,
-}
-
-impl Leader {
-    fn direct(endpoint: &Endpoint) -> Self {
-        Self {
-            endpoint: endpoint.clone(),
-            through: None,
-        }
-    }
 }
 
 /// What a client knows about the endpoints and leaders of a cluster.
@@ -130,7 +109,8 @@ impl Router {
     /// Whether this failure counts when the client decides that its credentials are wrong. It does not count at an
     /// address that was learned and never reached: behind a load balancer, nodes may be blocked, or have another CA.
     pub fn tests_credentials(&self, endpoint: &Endpoint, error: &CallError) -> bool {
-        matches!(error, CallError::Request(_)) || self.get(endpoint).is_some_and(|known| !known.may_be_blocked())
+        let known = self.place(endpoint).map(|at| &self.known[at]);
+        matches!(error, CallError::Request(_)) || known.is_some_and(|known| known.given || known.has_replied)
     }
 
     /// Whether a new connection to `endpoint` may help after `error`. If it is a load balancer, the old one stays with
@@ -142,7 +122,7 @@ impl Router {
         };
         let is_member = |known: &Known| self.revision > 0 && !known.replaced;
         let may_be_balancer = |known: &Known| known.given && !is_member(known);
-        is_useless_node && self.get(endpoint).is_some_and(may_be_balancer)
+        is_useless_node && self.place(endpoint).is_some_and(|at| may_be_balancer(&self.known[at]))
     }
 
     /// Requests without a known leader begin at the earliest endpoint in the list that has replied.
@@ -151,40 +131,25 @@ impl Router {
         self.start = first.unwrap_or(self.start);
     }
 
-    /// Where to send `request`: to the leader if it is known, else to the next endpoint after the `failed` attempt.
-    pub fn route(&self, request: &Request, failed: Option<&Route>) -> Route {
+    /// Where to send `request`: to the leader if it is known, else to the endpoint after `tried`.
+    pub fn route(&self, request: &Request, tried: Option<&Endpoint>) -> Route {
         if let Some(Leader { endpoint, through }) = self.leader(request) {
             return Route {
                 endpoint: through.as_ref().unwrap_or(endpoint).clone(),
                 expected: true,
                 unreachable_leader: through.as_ref().map(|_| endpoint.clone()),
-                last_turn: through.as_ref().and(failed).and_then(|failed| failed.last_turn.clone()),
             };
         }
-        let turn = failed.map(|failed| failed.last_turn.as_ref().unwrap_or(&failed.endpoint));
-        let from = turn.and_then(|turn| self.place(turn)).map_or(self.start, |at| at + 1);
-        let next = self.next_from(from);
-        let alias = self.alias_before(next, failed);
-        let at = alias.unwrap_or(next);
+        let from = tried
+            .and_then(|tried| self.place(tried))
+            .map_or(self.start, |at| at + 1);
+        let at = self.next_from(from);
         let known = &self.known[at];
         Route {
             endpoint: known.endpoint.clone(),
             expected: !known.suspect && self.leaders.is_empty() && at == self.start,
             unreachable_leader: None,
-            last_turn: alias.and(turn).cloned(),
         }
-    }
-
-    /// An alias that gets an attempt before the endpoint at `next`, if that one may be blocked. The timeouts of all
-    /// blocked nodes in a row could use up a lease.
-    fn alias_before(&self, next: usize, failed: Option<&Route>) -> Option<usize> {
-        if !self.known[next].may_be_blocked() || failed.is_some_and(|failed| self.is_alias(&failed.endpoint)) {
-            return None;
-        }
-        let is_down = |node| self.get(node).is_some_and(|node| node.has_replied && node.suspect);
-        self.known
-            .iter()
-            .position(|known| !known.suspect && known.alias_of.as_ref().is_some_and(|node| !is_down(node)))
     }
 
     /// The first endpoint from `from` on, in circular order. Endpoints that are not members any more are skipped while
@@ -214,7 +179,13 @@ impl Router {
         }
         let is_forwarded = |leader: &Leader| leader.through.as_ref() == Some(endpoint);
         if !self.leader(request).is_some_and(is_forwarded) {
-            self.set_leader(request, Some(Leader::direct(endpoint)));
+            self.set_leader(
+                request,
+                Some(Leader {
+                    endpoint: endpoint.clone(),
+                    through: None,
+                }),
+            );
         }
     }
 
@@ -227,11 +198,7 @@ impl Router {
     /// do those for a leader that it knows to be replaced.
     pub fn record_status(&mut self, endpoint: &Endpoint, status: &NodeStatus) {
         let Some(at) = self.place(endpoint) else { return };
-        let members: Vec<_> = addresses(status).flat_map(Endpoint::parse).collect();
-        let known = &mut self.known[at];
-        let is_alias = known.given && !members.is_empty() && !members.contains(endpoint);
-        known.alias_of = Endpoint::parse(&status.client_address).ok().filter(|_| is_alias);
-        known.note_reply();
+        self.known[at].note_reply();
         for replica in &status.partitions {
             let Some(known) = self.leaders.get_mut(replica.partition.0 as usize) else {
                 continue;
@@ -246,18 +213,35 @@ impl Router {
         }
     }
 
+    /// The nodes that a firewall may block. There are none unless `endpoint` may be a load balancer, because it is not
+    /// among the `members` in its own status. There are also none once a learned node has replied.
+    pub fn maybe_blocked<'a>(&self, endpoint: &Endpoint, members: impl Iterator<Item = &'a str>) -> Vec<Endpoint> {
+        let is_member = members.flat_map(Endpoint::parse).any(|member| member == *endpoint);
+        let learned = self.known.iter().filter(|known| !known.given);
+        if is_member || learned.clone().any(|known| known.has_replied) {
+            return Vec::new();
+        }
+        let untried = learned.filter(|known| !known.suspect);
+        untried.map(|known| known.endpoint.clone()).collect()
+    }
+
+    /// Records that none of these `nodes` has replied. Configured endpoints that are not among the `members` then take
+    /// turns with them, because the timeouts of all nodes in a row could use up a lease.
+    pub fn mark_blocked<'a>(&mut self, nodes: &[Endpoint], members: impl Iterator<Item = &'a str>) {
+        nodes.iter().for_each(|node| self.suspect(node));
+        self.failures = 0;
+        let members: Vec<_> = members.flat_map(Endpoint::parse).collect();
+        for known in self.known.iter_mut().filter(|known| known.given) {
+            known.replaced = !members.contains(&known.endpoint);
+        }
+    }
+
     /// Records a failed attempt. Returns whether the reply names a leader, so that the next attempt can be made at
     /// once.
     pub fn record_failure(&mut self, request: &Request, route: &Route, error: &CallError) -> bool {
-        if let Some(leader) = &route.unreachable_leader
-            && matches!(
-                error,
-                CallError::Request(RequestError::NotLeader(_) | RequestError::Unknown(_))
-            )
-        {
-            // This node cannot forward the request. So the leader gets it if it may reply, and else the others in turn.
-            let may_reply = *leader != route.endpoint && self.get(leader).is_some_and(|known| !known.suspect);
-            self.set_leader(request, may_reply.then(|| Leader::direct(leader)));
+        if route.unreachable_leader.is_some() && matches!(error, CallError::Request(RequestError::NotLeader(_))) {
+            // This node cannot forward the request, so the others get their turns.
+            self.set_leader(request, None);
             return false;
         }
         self.failed(request, &route.endpoint, error)
@@ -338,7 +322,7 @@ impl Router {
     }
 
     /// Follows the leader hint in a reply of `endpoint`. If the leader does not reply to this client, `endpoint` gets
-    /// the next requests for it. An alias also gets them until the leader has replied for the first time.
+    /// the next requests for it.
     fn redirected(&mut self, request: &Request, endpoint: &Endpoint, hint: Option<&LeaderHint>) -> bool {
         if let Some(at) = self.place(endpoint) {
             self.known[at].note_reply();
@@ -346,9 +330,8 @@ impl Router {
         let named = hint.and_then(|hint| Endpoint::parse(&hint.address).ok());
         let leader = named.and_then(|named| {
             let at = self.learn(named.clone())?;
-            let may_be_silent = self.known[at].suspect || (self.is_alias(endpoint) && self.known[at].may_be_blocked());
             // If all nodes advertise 127.0.0.1, the hint names the node that sent it. That node must forward.
-            let through = (may_be_silent || named == *endpoint).then(|| endpoint.clone());
+            let through = (self.known[at].suspect || named == *endpoint).then(|| endpoint.clone());
             Some(Leader {
                 endpoint: named,
                 through,
@@ -444,14 +427,6 @@ impl Router {
     fn index(&self, partition: impl FnOnce(u32) -> PartitionId) -> Option<usize> {
         let partitions = u32::try_from(self.leaders.len()).expect("at most PARTITIONS_MAX");
         (partitions > 0).then(|| partition(partitions).0 as usize)
-    }
-
-    fn is_alias(&self, endpoint: &Endpoint) -> bool {
-        self.get(endpoint).is_some_and(|known| known.alias_of.is_some())
-    }
-
-    fn get(&self, endpoint: &Endpoint) -> Option<&Known> {
-        Some(&self.known[self.place(endpoint)?])
     }
 
     fn place(&self, endpoint: &Endpoint) -> Option<usize> {

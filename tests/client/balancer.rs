@@ -1,6 +1,8 @@
 //! A client whose only endpoint is a load balancer.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
 use kapu::admin::AdminCaller;
 use kapu::client::{CallOptions, Caller};
@@ -25,6 +27,10 @@ struct Network {
     is_cut_off: AtomicBool,
     /// Whether node 0 knows the leader, but cannot forward requests to it.
     cannot_forward: AtomicBool,
+    /// The number of the next calls that the balancer refuses.
+    refusals: AtomicU32,
+    /// The nodes whose status the client has requested directly.
+    asked: Mutex<BTreeSet<String>>,
 }
 
 impl Network {
@@ -42,7 +48,10 @@ impl AdminCaller for Network {
         match endpoint {
             BALANCER => self.cluster.status(&address(0), timeout),
             _ if self.has_firewall => self.drop_packets(endpoint, timeout),
-            _ => self.cluster.status(endpoint, timeout),
+            _ => {
+                self.asked.lock().unwrap().insert(endpoint.to_owned());
+                self.cluster.status(endpoint, timeout)
+            }
         }
     }
 }
@@ -63,6 +72,10 @@ impl Caller for Network {
                 without_leader.lock().leaders = vec![None];
                 without_leader.call(&address(0), options, request, timeout)
             }
+            BALANCER if self.refusals.load(Relaxed) > 0 => {
+                self.refusals.fetch_sub(1, Relaxed);
+                self.drop_packets(endpoint, Duration::ZERO)
+            }
             BALANCER => {
                 let node = leader.filter(|_| options.forward).unwrap_or(0);
                 self.cluster.call(&address(node), options, request, timeout)
@@ -75,16 +88,23 @@ impl Caller for Network {
 
 /// A cluster of five nodes that node 0 leads, and a client that has learned their addresses.
 fn setup(has_firewall: bool) -> (Executor, Arc<Network>, Client) {
+    setup_with_leader(has_firewall, 0)
+}
+
+fn setup_with_leader(has_firewall: bool, leader: usize) -> (Executor, Arc<Network>, Client) {
     let mut executor = Executor::new();
     let (world, cluster) = (executor.world.clone(), Cluster::new(&executor.world, 1, 1));
     cluster.lock().health = vec![Health::Up; 5];
     cluster.lock().members = vec![1, 2, 3, 4, 0];
+    cluster.lock().leaders = vec![Some(leader)];
     let network = Arc::new(Network {
         world: world.clone(),
         cluster,
         has_firewall,
         is_cut_off: AtomicBool::new(false),
         cannot_forward: AtomicBool::new(false),
+        refusals: AtomicU32::new(0),
+        asked: Mutex::default(),
     });
     let env = ClientEnv {
         caller: network.clone(),
@@ -121,7 +141,7 @@ fn blocked_nodes_cost_no_time_while_there_is_a_leader() {
 }
 
 #[test]
-fn an_election_costs_the_timeout_of_only_one_blocked_node() {
+fn blocked_nodes_cost_no_time_during_an_election() {
     let (mut executor, network, client) = setup(true);
     let (cluster, timer) = (network.cluster.clone(), executor.world.sleep(ms(1000)));
     cluster.lock().leaders = vec![None];
@@ -130,18 +150,25 @@ fn an_election_costs_the_timeout_of_only_one_blocked_node() {
         cluster.lock().leaders = vec![Some(2)];
     };
     executor.world.spawn("election", Box::pin(elect));
-    assert!(time_request(&mut executor, &client) < ms(2200));
+    assert!(time_request(&mut executor, &client) < ms(1300));
 }
 
 #[test]
-fn without_a_firewall_the_client_soon_goes_directly_to_the_leader() {
-    let (mut executor, network, client) = setup(false);
-    network.cluster.lock().leaders = vec![Some(3)];
-    for _ in 0..3 {
-        time_request(&mut executor, &client);
-        executor.run_for(ms(1000));
+fn a_restart_of_the_balancer_costs_the_timeout_of_only_one_blocked_node() {
+    for leader in [0, 3] {
+        let (mut executor, network, client) = setup_with_leader(true, leader);
+        network.refusals.store(1, Relaxed);
+        assert!(time_request(&mut executor, &client) < ms(2200), "with leader {leader}");
     }
-    network.is_cut_off.store(true, Relaxed);
+}
+
+#[test]
+fn without_a_firewall_the_client_asks_one_node_and_goes_directly_to_the_leader() {
+    let (mut executor, network, client) = setup(false);
+    assert_eq!(network.asked.lock().unwrap().len(), 1);
+    network.cluster.lock().leaders = vec![Some(3)];
+    time_request(&mut executor, &client);
+    network.cluster.lock().health[0] = Health::Hung;
     // A request and its reply take 1 ms each.
     assert_eq!(time_request(&mut executor, &client), ms(2));
 }
@@ -157,12 +184,11 @@ fn each_node_gets_its_turn_if_the_balancer_is_of_no_use() {
     assert!(time_request(&mut executor, &client) < ms(2000));
 }
 
-/// Symptom: the client went back to the balancer after each failure, and never tried the leader.
 #[test]
-fn the_leader_gets_the_next_attempt_if_the_balancer_cannot_forward() {
+fn a_leader_that_replies_needs_no_forwarding() {
     let (mut executor, network, client) = setup(false);
     network.cannot_forward.store(true, Relaxed);
-    network.cluster.lock().health[1..4].fill(Health::Hung);
+    network.cluster.lock().health[2..4].fill(Health::Hung);
     network.cluster.lock().leaders = vec![Some(4)];
     assert!(time_request(&mut executor, &client) < ms(100));
 }
@@ -182,7 +208,6 @@ fn a_leader_that_was_down_gets_its_turn_if_the_balancer_cannot_forward() {
     assert!(time_request(&mut executor, &client) < ms(5000));
 }
 
-/// Symptom: a hung leader cost two timeouts, because the only endpoint was another name for it.
 #[test]
 fn the_balancer_is_not_preferred_while_its_node_hangs() {
     let (mut executor, network, client) = setup(false);

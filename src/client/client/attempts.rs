@@ -91,14 +91,14 @@ impl Client {
     /// Makes attempts until there is an outcome, or until `retry` gives up.
     async fn perform_with(&self, request: &Request, mut retry: Retry) -> Result<Answer, ClientError> {
         let core = &*self.core;
-        let (mut failed, mut now) = (None, retry.start());
+        let (mut tried, mut now) = (None, retry.start());
         if self.must_find_cluster() {
             // Boxed, because it is large and rarely needed.
             Box::pin(self.find_cluster(retry.timeout())).await?;
             now = self.now();
         }
         loop {
-            let route = lock(&core.router).route(request, failed.as_ref());
+            let route = lock(&core.router).route(request, tried.as_ref());
             let timeout = retry.attempt_timeout(route.endpoint.as_str(), now);
             match self.send(request, &route, now, timeout).await {
                 Ok(answer) => {
@@ -111,7 +111,7 @@ impl Client {
                     Next::GiveUp => return Err(self.explain(retry.into_error(&self.endpoints_text()))),
                 },
             }
-            failed = Some(route);
+            tried = Some(route.endpoint);
             now = self.now();
         }
     }

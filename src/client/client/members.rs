@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::{Client, lock};
+use futures_util::future::join_all;
+
+use super::{Client, Core, lock};
 use crate::admin::ADMIN_TIMEOUT_MAX;
 use crate::client::endpoint::Endpoint;
 use crate::client::refresh::addresses;
@@ -45,13 +47,42 @@ impl Client {
             if !core.is_of_cluster(&status) {
                 return;
             }
-            let mut router = lock(&core.router);
-            router.record_status(&endpoint, &status);
-            match is_leader {
-                true => router.update_members(status.map_revision, addresses(&status)),
-                false => router.add_members(addresses(&status)),
+            let maybe_blocked = {
+                let mut router = lock(&core.router);
+                router.record_status(&endpoint, &status);
+                match is_leader {
+                    true => router.update_members(status.map_revision, addresses(&status)),
+                    false => router.add_members(addresses(&status)),
+                }
+                router.maybe_blocked(&endpoint, addresses(&status))
+            };
+            if core.are_blocked(&maybe_blocked).await {
+                lock(&core.router).mark_blocked(&maybe_blocked, addresses(&status));
             }
         };
         self.core.env.spawn.spawn("client refresh", Box::pin(look));
+    }
+}
+
+impl Core {
+    /// Whether there are `nodes`, and none replies. Without a firewall, this needs a connection to only one of them.
+    async fn are_blocked(&self, nodes: &[Endpoint]) -> bool {
+        let Some((first, others)) = nodes.split_first() else {
+            return false;
+        };
+        !self.replies(first).await
+            && !join_all(others.iter().map(|node| self.replies(node)))
+                .await
+                .contains(&true)
+    }
+
+    async fn replies(&self, node: &Endpoint) -> bool {
+        match self.env.caller.brief_status(node.as_str(), ADMIN_TIMEOUT_MAX).await {
+            Ok(status) if self.is_of_cluster(&status) => {
+                lock(&self.router).record_status(node, &status);
+                true
+            }
+            _ => false,
+        }
     }
 }

@@ -51,12 +51,8 @@ fn lost() -> CallError {
 }
 
 fn next(router: &Router, request: &Request, tried: Option<&str>) -> String {
-    let failed = tried.map(attempt_at);
-    router.route(request, failed.as_ref()).endpoint.to_string()
-}
-
-fn attempt_at(name: &str) -> Route {
-    router(&[name]).route(&get("a"), None)
+    let tried = tried.map(endpoint);
+    router.route(request, tried.as_ref()).endpoint.to_string()
 }
 
 #[test]
@@ -280,7 +276,7 @@ fn the_next_operation_does_not_begin_at_a_dead_endpoint() {
 fn only_news_is_worth_a_report() {
     let (mut router, a) = (router(&["a:1", "b:1"]), get("a"));
     assert!(router.route(&a, None).expected);
-    assert!(!router.route(&a, Some(&attempt_at("a:1"))).expected);
+    assert!(!router.route(&a, Some(&endpoint("a:1"))).expected);
     router.failed(&a, &endpoint("a:1"), &lost());
     router.answered(&a, &endpoint("a:1"));
     assert!(router.route(&a, None).expected);
