@@ -76,7 +76,7 @@ pub struct Router {
     has_unconfirmed: bool,
     /// The first endpoint to try when the leader is not known.
     start: usize,
-    /// The number of attempts without a reply since the last outcome.
+    /// The number of attempts that found no way to a leader since the last outcome. It decides whose turn it is.
     failures: usize,
     /// The leader of each partition. Empty until the number of partitions is known.
     leaders: Vec<Option<Leader>>,
@@ -242,6 +242,7 @@ impl Router {
         if route.unreachable_leader.is_some() && matches!(error, CallError::Request(RequestError::NotLeader(_))) {
             // This node cannot forward the request, so the others get their turns.
             self.set_leader(request, None);
+            self.failures += 1;
             return false;
         }
         self.failed(request, &route.endpoint, error)
@@ -338,6 +339,7 @@ impl Router {
             })
         });
         let redirected = leader.is_some();
+        self.failures += usize::from(!redirected);
         self.set_leader(request, leader);
         redirected
     }

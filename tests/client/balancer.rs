@@ -141,7 +141,7 @@ fn blocked_nodes_cost_no_time_while_there_is_a_leader() {
 }
 
 #[test]
-fn blocked_nodes_cost_no_time_during_an_election() {
+fn an_election_costs_the_timeout_of_only_one_blocked_node() {
     let (mut executor, network, client) = setup(true);
     let (cluster, timer) = (network.cluster.clone(), executor.world.sleep(ms(1000)));
     cluster.lock().leaders = vec![None];
@@ -150,7 +150,7 @@ fn blocked_nodes_cost_no_time_during_an_election() {
         cluster.lock().leaders = vec![Some(2)];
     };
     executor.world.spawn("election", Box::pin(elect));
-    assert!(time_request(&mut executor, &client) < ms(1300));
+    assert!(time_request(&mut executor, &client) < ms(2200));
 }
 
 #[test]

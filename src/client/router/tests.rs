@@ -329,3 +329,24 @@ fn only_an_endpoint_that_may_be_a_load_balancer_gets_a_new_connection() {
         assert_eq!(needs(&router, error), [expected, false], "{error}");
     }
 }
+
+/// Symptom: once all members had failed, a client stayed with one load balancer whose node was cut off.
+#[test]
+fn all_endpoints_get_their_turns_while_a_load_balancer_finds_no_leader() {
+    for knows_leader in [false, true] {
+        let (mut router, a) = (router(&["first:1", "second:1"]), get("a"));
+        let members = || ["a:1", "b:1"].into_iter();
+        router.update_members(1, members());
+        router.mark_blocked(&members().map(endpoint).collect::<Vec<_>>(), members());
+        let (mut tried, mut all) = (None, std::collections::BTreeSet::new());
+        for _ in 0..8 {
+            let route = router.route(&a, tried.as_ref());
+            let hint = (knows_leader && route.unreachable_leader.is_none()).then_some("a:1");
+            let is_member = members().any(|member| member == route.endpoint.as_str());
+            router.record_failure(&a, &route, &if is_member { lost() } else { not_leader(1, hint) });
+            all.insert(route.endpoint.to_string());
+            tried = Some(route.endpoint);
+        }
+        assert_eq!(all.len(), 4, "{all:?}");
+    }
+}
