@@ -169,8 +169,17 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// The reason, if the node and the client do not accept each other. Other nodes may still accept the client: this
-    /// one may have old files, or belong to another cluster.
+    /// Whether the node and the client do not accept each other. Other nodes may still accept the client: this one may
+    /// have old files, or belong to another cluster.
+    #[must_use]
+    pub const fn is_unauthenticated(&self) -> bool {
+        matches!(
+            self,
+            Self::Tls { .. } | Self::Request(RequestError::Denied(Denied::Unauthenticated(_)))
+        )
+    }
+
+    /// The reason for users, if [`CallError::is_unauthenticated`].
     #[must_use]
     pub fn unauthenticated(&self) -> Option<Denied> {
         match self {

@@ -301,7 +301,7 @@ impl Administrator {
                     AdminError::Unreachable(format!("cannot use the node at {endpoint}: {reason}"))
                 }
                 Err(error @ AdminError::NotLeader(NotLeader { leader: None, .. })) => {
-                    // The node may be cut off, and the endpoint may be a load balancer.
+                    // The node may be cut off. Without a list of members, each endpoint may be a load balancer.
                     self.caller.reconnect(&endpoint);
                     error
                 }

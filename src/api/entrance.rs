@@ -303,7 +303,7 @@ impl Entrance {
 
     /// The same without metrics and traces. The web page must not change the graphs of a cluster.
     pub async fn request_uncounted(&self, request: Request, timeout: Duration) -> Result<Outcome, RequestError> {
-        // A call that waits makes requests long after its last bytes.
+        // A call that waits gets here without new data, so its connection may not have noticed a revocation.
         self.connection.verify_certificate()?;
         let request = self.principal.authorize(request)?;
         let follow_up = self.follow_up_of(&request);

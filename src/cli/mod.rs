@@ -63,7 +63,7 @@ use crate::trace::{self, Trace};
 
 const EXIT_CODES: &str = "Exit codes:
   0 success, yes                    1 no, or could not start   2 invalid arguments
-  69 not reachable, or at a limit   70 outcome not known       74 the node failed
+  69 not reachable, limit or pause  70 outcome not known       74 the node failed
   75 lock not free                  76 lock lost               77 not permitted
   78 the node needs an operator     124 stopped by --at-most   126, 127 command cannot run
   `lock`, `elect` and `dev` exit with the code of their command.

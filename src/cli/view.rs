@@ -50,7 +50,7 @@ pub async fn look(client: &Client, timeout: std::time::Duration) -> ClusterView 
     let first = client.administrator().status().await;
     let is_denied = first
         .iter()
-        .any(|(_, answer)| answer.as_ref().is_err_and(|error| error.unauthenticated().is_some()));
+        .any(|(_, answer)| answer.as_ref().is_err_and(|error| error.is_unauthenticated()));
     let mut answers = with_texts(first);
     let (mut cluster, mut foreign) = (None, Vec::new());
     for _ in 0..limits::NODES_MAX {

@@ -249,13 +249,14 @@ fn warn(guards: &LockGuards, warned: &mut bool) {
     match (late, *warned) {
         (Some(guard), false) => {
             let (name, left) = (guard.resource(), guard.expires_in().as_secs_f32());
-            let why = match guard.renewal_denied() {
-                Some(denied) => &format!(": {denied}. Unless that is corrected"),
-                None => "; unless the cluster answers",
-            };
-            note(format_args!(
-                "the lease of {name} cannot be renewed{why} before, the command will be stopped in {left:.1} s"
-            ));
+            match guard.renewal_denied() {
+                Some(denied) => note(format_args!(
+                    "the lease of {name} cannot be renewed: {denied}. Correct that within {left:.1} s, or the command will be stopped"
+                )),
+                None => note(format_args!(
+                    "the lease of {name} cannot be renewed; unless the cluster answers before, the command will be stopped in {left:.1} s"
+                )),
+            }
         }
         (None, true) if guards.is_held() => note("the lease is renewed again"),
         _ => {}

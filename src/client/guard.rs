@@ -183,7 +183,7 @@ impl LockGuard {
         self.is_held() && self.held.client.now() >= renewed.saturating_add(self.held.grant.ttl / 2)
     }
 
-    /// The reason, if the cluster has not accepted the credentials of the client since the last successful renewal.
+    /// Why the cluster has denied a renewal since the last successful one: wrong credentials or a missing permission.
     /// Renewals in the background continue until the lease ends, because an operator may correct that.
     #[must_use]
     pub fn renewal_denied(&self) -> Option<Denied> {

@@ -170,12 +170,12 @@ impl Retry {
         if self.was_too_short(endpoint, &error, now) {
             *self.slow.entry(endpoint.to_owned()).or_default() += 1;
         }
-        let is_ignored = error.unauthenticated().is_some() && self.ignored.contains(endpoint);
-        let final_ = match error.unauthenticated() {
-            Some(_) if is_ignored => false,
+        let is_ignored = error.is_unauthenticated() && self.ignored.contains(endpoint);
+        let final_ = match error.is_unauthenticated() {
+            true if is_ignored => false,
             // When an endpoint refuses again, the others were tried in between.
-            Some(_) => !self.refusing.insert(endpoint.to_owned()) && self.do_most_refuse(),
-            None => !error.is_retryable(),
+            true => !self.refusing.insert(endpoint.to_owned()) && self.do_most_refuse(),
+            false => !error.is_retryable(),
         };
         if self.is_command && !error.is_definite() {
             self.doubt = Some(error.clone());
@@ -232,8 +232,11 @@ impl Retry {
                 let leader = error.leader.as_ref().map(|leader| leader.address.clone());
                 Seen::NotLeader(error.partition, leader)
             }
-            CallError::Request(_) | CallError::QueueFull { .. } if error.unauthenticated().is_none() => Seen::Answers,
-            error => Seen::Silent(error.reason()),
+            CallError::Unreachable { .. }
+            | CallError::Tls { .. }
+            | CallError::Lost { .. }
+            | CallError::Request(RequestError::Denied(Denied::Unauthenticated(_))) => Seen::Silent(error.reason()),
+            CallError::Request(_) | CallError::QueueFull { .. } => Seen::Answers,
         };
         match self.seen.iter_mut().find(|(known, _)| known == endpoint) {
             Some((_, latest)) => *latest = seen,

@@ -1,7 +1,7 @@
 //! The certificates of a connected client, for requests that the node makes in its name.
 //!
-//! A [`Stream`](super::Stream) notices a revocation only with its next bytes. But a call that waits for a lock has no
-//! bytes until the end, and the node would give it the whole lease.
+//! A [`Stream`](super::Stream) notices a revocation only when it reads or writes. A call that waits for a lock does
+//! neither, so a revoked client would get the whole lease.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

@@ -217,7 +217,7 @@ pub fn replies(client: &Client, address: &str, sockets: &SocketAddrs) -> impl St
 pub fn may_be_rival(name: &str, reply: &Reply) -> bool {
     match reply {
         Ok(found) => found.cluster == name && found.cluster_id != ClusterId::default(),
-        Err(error) => error.unauthenticated().is_some() || error.reason() == ONLY_FOR_PEERS,
+        Err(error) => error.is_unauthenticated() || error.reason() == ONLY_FOR_PEERS,
     }
 }
 

@@ -102,8 +102,8 @@ impl Connection {
     /// Makes one attempt that ends when `timer` completes, at `deadline`.
     ///
     /// # Errors
-    /// [`CallError::Lost`] if the node may have read the request. If it was not sent: [`CallError::Unreachable`]
-    /// without a stream, or [`CallError::QueueFull`] at the timeout.
+    /// [`CallError::Lost`] if the node may have read the request. If it was not sent: [`CallError::Unreachable`] or
+    /// [`CallError::Tls`] without a stream, or [`CallError::QueueFull`] at the timeout.
     pub fn call(
         self: Arc<Self>,
         options: CallOptions,
@@ -163,7 +163,7 @@ impl Connection {
     /// Requests the status of the node until `timer` completes.
     ///
     /// # Errors
-    /// [`CallError::Unreachable`] or [`CallError::Lost`].
+    /// As [`Connection::call`].
     pub async fn status(self: &Arc<Self>, brief: bool, timer: BoxFuture<'static, ()>) -> Result<NodeStatus, CallError> {
         let ask = async {
             let pipeline = self.pipeline().await?;
