@@ -66,6 +66,12 @@ impl Place {
                             retry_for,
                         });
                     }
+                    Err(ClientError::Denied(denied)) if attempt == 0 => {
+                        tracing::warn!(
+                            lock = resource.as_str(),
+                            "a delayed `Lock` of an etcd client may take this lock again after its unlock, and this node cannot check that in its name: {denied}. If `kapu get` shows a holder that has finished, use `kapu force-release`"
+                        );
+                    }
                     Err(_) => {}
                 }
             }
