@@ -24,6 +24,8 @@ struct Known {
     /// It has replied before. The outcomes of expected routes are not recorded, so a leader may get this only with its
     /// next status.
     has_replied: bool,
+    /// Higher than that of all endpoints that have failed earlier. Zero if it has not failed since its last outcome.
+    last_failure: u64,
 }
 
 impl Known {
@@ -34,6 +36,7 @@ impl Known {
             given,
             replaced: false,
             has_replied: false,
+            last_failure: 0,
         }
     }
 
@@ -154,7 +157,7 @@ impl Router {
 
     /// The first endpoint from `from` on, in circular order. Endpoints that are not members any more are skipped while
     /// a member may reply. If none does, members and others take turns, so that many dead addresses cannot hide a
-    /// member that has restarted.
+    /// member that has restarted. Within each group, it is the one whose last failure is the oldest.
     fn next_from(&self, from: usize) -> usize {
         let count = self.known.len();
         let around = (from..from + count).map(|at| at % count);
@@ -164,16 +167,16 @@ impl Router {
             return members[0];
         }
         let is_turn_of_members = !members.is_empty() && self.failures % 2 == 1;
-        let mut order = if is_turn_of_members { members } else { others };
-        order.sort_unstable();
-        order[self.failures / 2 % order.len()]
+        let group = if is_turn_of_members { members } else { others };
+        let failed_earliest = group.into_iter().min_by_key(|at| (self.known[*at].last_failure, *at));
+        failed_earliest.expect("neither group is empty")
     }
 
     /// Records that `endpoint` returned an outcome, so it leads the partition of `request`, or has forwarded it.
     pub fn answered(&mut self, request: &Request, endpoint: &Endpoint) {
         let Some(at) = self.place(endpoint) else { return };
         self.known[at].note_reply();
-        self.failures = 0;
+        (self.failures, self.known[at].last_failure) = (0, 0);
         if self.leaders.is_empty() {
             self.start = at;
         }
@@ -242,7 +245,7 @@ impl Router {
         if route.unreachable_leader.is_some() && matches!(error, CallError::Request(RequestError::NotLeader(_))) {
             // This node cannot forward the request, so the others get their turns.
             self.set_leader(request, None);
-            self.failures += 1;
+            self.count_failure(&route.endpoint);
             return false;
         }
         self.failed(request, &route.endpoint, error)
@@ -339,7 +342,9 @@ impl Router {
             })
         });
         let redirected = leader.is_some();
-        self.failures += usize::from(!redirected);
+        if !redirected {
+            self.count_failure(endpoint);
+        }
         self.set_leader(request, leader);
         redirected
     }
@@ -351,9 +356,17 @@ impl Router {
             self.forget_leader(endpoint);
         }
         self.known[at].suspect = true;
-        self.failures += 1;
+        self.count_failure(endpoint);
         if self.start == at {
             self.start = self.next_from(at + 1);
+        }
+    }
+
+    fn count_failure(&mut self, endpoint: &Endpoint) {
+        self.failures += 1;
+        let latest = self.known.iter().map(|known| known.last_failure).max();
+        if let Some(at) = self.place(endpoint) {
+            self.known[at].last_failure = latest.unwrap_or_default() + 1;
         }
     }
 

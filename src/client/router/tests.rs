@@ -108,7 +108,7 @@ fn a_newer_list_of_members_takes_the_place_of_what_was_learnt() {
     for member in ["d:1", "e:1"] {
         router.failed(&a, &endpoint(member), &lost());
     }
-    assert_eq!(next(&router, &a, Some("e:1")), "b:1", "the last resort");
+    assert_eq!(next(&router, &a, Some("e:1")), "a:1", "the last resort");
 }
 
 /// Symptom: the only member restarted, and a client with eight addresses of removed machines did not find it within
@@ -123,7 +123,7 @@ fn dead_addresses_do_not_hide_a_member_that_has_restarted() {
         router.failed(&a, &endpoint(tried.last().unwrap()), &lost());
         tried.push(next(&router, &a, tried.last().map(String::as_str)));
     }
-    assert_eq!(tried, ["b:1", "b:1", "c:1", "b:1", "a:1", "b:1"]);
+    assert_eq!(tried, ["b:1", "b:1", "a:1", "b:1", "c:1", "b:1"]);
 }
 
 /// Symptom: a client with a complete list of endpoints found no leader. Cause: the only node of the first members that
@@ -348,5 +348,23 @@ fn all_endpoints_get_their_turns_while_a_load_balancer_finds_no_leader() {
             tried = Some(route.endpoint);
         }
         assert_eq!(all.len(), 4, "{all:?}");
+    }
+}
+
+/// Symptoms: each second renewal waited for a dead load balancer. One that had just failed was tried again first.
+#[test]
+fn the_load_balancer_whose_failure_is_the_oldest_comes_first() {
+    let (mut router, a) = (router(&["first:1", "second:1"]), get("a"));
+    router.update_members(1, ["a:1"].into_iter());
+    router.mark_blocked(&[endpoint("a:1")], ["a:1"].into_iter());
+    for (dead, living) in [("first:1", "second:1"), ("second:1", "first:1")] {
+        for failing in [dead, "a:1"] {
+            assert_eq!(next(&router, &a, None), failing);
+            router.failed(&a, &endpoint(failing), &lost());
+        }
+        for _ in 0..2 {
+            assert_eq!(next(&router, &a, None), living);
+            router.answered(&a, &endpoint(living));
+        }
     }
 }
