@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::kahuna::EPHEMERAL_PREFIX;
 use crate::lock::{Command, Query, Request};
 use crate::security::{Access, Authenticated, Denied, Identity, Permission};
-use crate::types::Resource;
+use crate::types::{Resource, SESSION_PREFIX};
 
 /// Who has sent a call.
 pub enum Principal {
@@ -61,7 +61,20 @@ fn require(access: &Access, permission: Permission, what: &str, name: &str) -> R
     match allows(access, permission, name) {
         true => Ok(()),
         // The text must fit into a header.
-        false => Err(access.lacks(format_args!("`{permission}` for {what} {:.200}", format!("{name:?}")))),
+        false => Err(access.lacks(format_args!(
+            "`{permission}` for {what} {:.200}{}",
+            format!("{name:?}"),
+            advice(permission, name)
+        ))),
+    }
+}
+
+/// Without this, an operator would give all clients the permission for all sessions.
+fn advice(permission: Permission, name: &str) -> &'static str {
+    let is_public_session = name.starts_with(SESSION_PREFIX) && Identity::of_session(name).is_none();
+    match permission == Permission::Use && is_public_session {
+        true => " (a private session needs no permission of its own: name it .session/PARTITION/@IDENTITY/NAME)",
+        false => "",
     }
 }
 

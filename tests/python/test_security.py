@@ -545,3 +545,10 @@ def test_a_holder_says_why_its_renewals_are_refused(secure, name, threads):
         secure.access.write_text(secure.access.read_text().replace(f'use = ["{name}"]', f'see = ["{name}"]'))
         said = holder.communicate(timeout=TIMEOUT)[1].decode()
         assert holder.returncode == 76 and 'was not renewed: the identity "demoted" lacks' in said
+
+
+def test_a_refused_session_gets_the_advice_to_use_a_private_name(secure):
+    node, user = secure.nodes[0], secure.with_token("modest", 'use = ["modest/"]')
+    refusal = user.post(node, "/v1/lock", resource=".session/0/w", owner="a", ttl_ms=LONG_MS)
+    assert refusal.status_code == 403 and ".session/PARTITION/@IDENTITY/NAME" in refusal.text
+    assert user.post(node, "/v1/lock", resource=".session/0/@modest/w", owner="a", ttl_ms=LONG_MS).ok
