@@ -135,7 +135,8 @@ fn revoke(folder: &Path, name: &str) -> Result<String, Failure> {
     let (folder, clients) = (folder.display(), if is_node { " and of each client" } else { "" });
     Ok(format!(
         "Revoked certificates of {name}: {count}. If this folder is a restored copy, newer ones stay valid.\n\
-         {action} {folder}/ca.crl to the --tls-dir of each node{clients}. Until then, they still accept {name}."
+         {action} {folder}/ca.crl to the --tls-dir of each node{clients}. Until then, they still accept {name}.\n\
+         The copies in the subfolders of {folder} are up to date already."
     ))
 }
 
@@ -184,7 +185,8 @@ pub fn token(path: &Path) -> Result<Exit, Failure> {
     }
     files::create_secret(path, &format!("{}\n", token.secret()))?;
     note(format_args!(
-        "give {} to the client as KAPU_TOKEN_FILE, and add the printed line to its table in the access file",
+        "give {} to the client as KAPU_TOKEN_FILE, and add the printed line to its table in the access file. \
+         If that table has `tokens` already, add only the hash to that list",
         path.display()
     ));
     print(&format!("tokens = [{:?}]\n", hash_token(&token)))?;
