@@ -359,6 +359,7 @@ def test_the_commands_for_certificates_warn_while_two_cas_are_trusted(tmp_path):
     assert "also trusts" in kapu("certs", "client", own, "second")
     advice = kapu("certs", "revoke", own, "second")
     assert "also trusts" in advice and "only the first is new" in advice
+    assert "may have old lists of other CAs" in advice and "up to date" not in advice
     # Symptom: after a damaged copy of the other CA, its list disappeared without a word.
     (own / "ca.crt").write_text("\n".join([cas[0], cas[1][1:]]))
     (own / "ca.crl").write_text("".join((folder / "ca.crl").read_text() for folder in (own, other)))

@@ -132,11 +132,15 @@ fn revoke(folder: &Path, name: &str) -> Result<String, Failure> {
             "ca.crl has one list for each CA, and only the first is new. Replace each other list with the newest one of its CA. Then copy"
         }
     };
+    let subfolders = match authority.other_cas().is_empty() {
+        true => "are up to date already",
+        false => "may have old lists of other CAs, so replace them too",
+    };
     let (folder, clients) = (folder.display(), if is_node { " and of each client" } else { "" });
     Ok(format!(
         "Revoked certificates of {name}: {count}. If this folder is a restored copy, newer ones stay valid.\n\
          {action} {folder}/ca.crl to the --tls-dir of each node{clients}. Until then, they still accept {name}.\n\
-         The copies in the subfolders of {folder} are up to date already."
+         The copies in the subfolders of {folder} {subfolders}."
     ))
 }
 
