@@ -47,6 +47,7 @@ impl Place {
         // Dropping the task must not end the hold.
         let (proxy, give_up, retry_for) = (self.proxy.clone(), self.give_up.take(), self.retry_for);
         let later = async move {
+            let mut was_denied = false;
             for attempt in 0..GIVE_UP_MAX.as_secs() / LATE_MAX.as_secs() {
                 let pause = proxy.client.env().clock.sleep(LATE_MAX);
                 let is_stopping = proxy.stop.run_until_cancelled(pause).await.is_none();
@@ -66,7 +67,8 @@ impl Place {
                             retry_for,
                         });
                     }
-                    Err(ClientError::Denied(denied)) if attempt == 0 => {
+                    Err(ClientError::Denied(denied)) if !was_denied => {
+                        was_denied = true;
                         tracing::warn!(
                             lock = resource.as_str(),
                             "a delayed `Lock` of an etcd client may take this lock again after its unlock, and this node cannot check that in its name: {denied}. If `kapu get` shows a holder that has finished, use `kapu force-release`"
