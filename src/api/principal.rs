@@ -73,7 +73,7 @@ fn require(access: &Access, permission: Permission, what: &str, name: &str) -> R
 fn advice(permission: Permission, name: &str) -> &'static str {
     let is_public_session = name.starts_with(SESSION_PREFIX) && Identity::of_session(name).is_none();
     match permission == Permission::Use && is_public_session {
-        true => " (a private session needs no permission of its own: name it .session/PARTITION/@IDENTITY/NAME)",
+        true => " (a private session needs only `use` for any prefix: name it .session/PARTITION/@IDENTITY/NAME)",
         false => "",
     }
 }

@@ -24,7 +24,7 @@ struct Known {
     /// It has replied before. The outcomes of expected routes are not recorded, so a leader may get this only with its
     /// next status.
     has_replied: bool,
-    /// Higher than that of all endpoints that have failed earlier. Zero if it has not failed since its last outcome.
+    /// Higher than that of all endpoints that have failed earlier. [`Router::answered`] sets it to zero.
     last_failure: u64,
 }
 
