@@ -510,8 +510,9 @@ def test_a_watch_outlasts_an_empty_token_file(tmp_path, threads):
             assert "it is empty" in user.run(node, "--token-file", file, "status", code=2)
             cluster.access.write_text(before)
             assert b"it is empty" in threads.submit(watcher.stderr.readline).result(TIMEOUT)
-            file.unlink()
-            cluster.with_token("user", 'see = [""]')
+            # The node must know the new token before the watcher can read it.
+            cluster.with_token("next", 'see = [""]')
+            (tmp_path / "next.token").replace(file)
             node.post("/v1/lock", resource="a", owner="a", ttl_ms=LONG_MS)
             assert b"granted" in threads.submit(watcher.stdout.readline).result(TIMEOUT)
 
