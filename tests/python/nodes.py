@@ -1,5 +1,6 @@
 """Real nodes on the loopback interface, and the faults that the tests apply to them."""
 
+import contextlib
 import itertools
 import os
 import random
@@ -57,6 +58,18 @@ def kapu(*arguments, code=0, **variables):
     ended = subprocess.run(command, env=environment(**variables), capture_output=True, text=True, timeout=TIMEOUT)
     assert code in (None, ended.returncode), ended
     return ended.stdout + ended.stderr
+
+
+@contextlib.contextmanager
+def running(*arguments, **variables):
+    """A command with three pipes. It is killed at the end, so that a failing test does not wait for it."""
+    command = [os.environ["KAPU_BINARY"], *map(str, arguments)]
+    pipes = dict.fromkeys(["stdin", "stdout", "stderr"], subprocess.PIPE)
+    with subprocess.Popen(command, env=environment(**variables), **pipes) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
 
 
 def tls_options(folder):

@@ -6,7 +6,7 @@ import uuid
 
 import grpc
 
-from nodes import Cluster, kapu, poll, tls_options
+from nodes import Cluster, kapu, poll, running, tls_options
 
 
 class User:
@@ -29,8 +29,14 @@ class User:
         return node.send("POST", path, json=body, **self.options)
 
     def run(self, node, *arguments, code=0):
-        flags = ["--endpoints", node.address] + (["--tls-dir", self.folder] if self.folder else [])
-        return kapu(*flags, *arguments, code=code, KAPU_TOKEN=self.token or "")
+        return kapu(*self.flags(node), *arguments, code=code, KAPU_TOKEN=self.token or "")
+
+    def running(self, node, *arguments):
+        """Sends no token, so that a test can give a file for it."""
+        return running(*self.flags(node), *arguments)
+
+    def flags(self, node):
+        return ["--endpoints", node.address] + (["--tls-dir", self.folder] if self.folder else [])
 
 
 class SecureCluster(Cluster):

@@ -4,7 +4,6 @@ import contextlib
 import http.client
 import http.server
 import json
-import os
 import re
 import shutil
 import subprocess
@@ -12,7 +11,7 @@ import subprocess
 import pytest
 import requests
 
-from nodes import LONG_MS, ROOT, TIMEOUT, environment, free_address, kapu, poll
+from nodes import LONG_MS, ROOT, TIMEOUT, free_address, kapu, poll, running
 from secure import SecureCluster, User
 
 OPERATIONS = (ROOT / "OPERATIONS.md").read_text()
@@ -158,14 +157,12 @@ def test_a_watch_continues_after_a_fault_of_a_balancer_with_tls(secure, threads,
     cluster, address, text, user = secure
     wrong = "".join((cluster.certs / "node-1" / name).read_text() for name in ("tls.crt", "tls.key"))
     (cluster.certs / "WRONG").write_text(wrong)
-    command = [os.environ["KAPU_BINARY"], "watch", "a", "--output=json", "--endpoints", address]
+    command = ["watch", "a", "--output=json", "--endpoints", address]
     command += ["--tls-dir", user.folder, "--tls-node-name", "balancer.test"]
-    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "env": environment(KAPU_TOKEN=user.token)}
     with contextlib.ExitStack() as stack:
         with haproxy(cluster.certs, text):
             poll(lambda: probe(f"https://{address}", **user.options) == 200)
-            watcher = stack.enter_context(subprocess.Popen(command, **pipes))
-            stack.callback(watcher.kill)
+            watcher = stack.enter_context(running(*command, KAPU_TOKEN=user.token))
             assert b"watching" in threads.submit(watcher.stderr.readline).result(TIMEOUT)
         with contextlib.nullcontext() if fault == "down" else haproxy(cluster.certs, text.replace("FILE", fault)):
             trouble = threads.submit(watcher.stderr.readline).result(TIMEOUT)

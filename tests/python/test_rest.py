@@ -4,7 +4,6 @@ import contextlib
 import http.client
 import itertools
 import json
-import os
 import re
 import shutil
 import socket
@@ -17,7 +16,7 @@ import requests
 from kapu.v1 import lock_pb2, lock_pb2_grpc
 
 from kapu_client import partition_of
-from nodes import LONG_MS, PARTITIONS, ROOT, TIMEOUT, Cluster, environment, free_address, kapu, poll
+from nodes import LONG_MS, PARTITIONS, ROOT, TIMEOUT, Cluster, free_address, kapu, poll, running
 
 
 def success(reply):
@@ -591,13 +590,9 @@ def test_a_list_skips_many_sessions_and_nothing_else(tmp_path):
 
 
 def test_the_command_watch_ends_without_a_reader_while_it_hides_events(follower, name):
-    command = [os.environ["KAPU_BINARY"], "watch", "--endpoints", follower.address]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment()) as watcher:
+    with running("watch", "--endpoints", follower.address) as watcher:
         watcher.stdout.close()
-        try:
-            poll(lambda: (lock(follower, f".session/0/{name}", "a", ttl_ms=1), watcher.poll())[1] is not None)
-        finally:
-            watcher.kill()
+        poll(lambda: (lock(follower, f".session/0/{name}", "a", ttl_ms=1), watcher.poll())[1] is not None)
     assert watcher.returncode == 0
 
 

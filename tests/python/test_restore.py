@@ -12,7 +12,7 @@ import xxhash
 from etcd import lease_pb2, lease_pb2_grpc, lock_pb2, lock_pb2_grpc
 from kapu.v1 import cluster_pb2
 
-from nodes import LONG_MS, TIMEOUT, Cluster, Node, environment, free_address, kapu, poll
+from nodes import LONG_MS, TIMEOUT, Cluster, Node, environment, free_address, kapu, poll, running
 
 
 def back_up_and_lose_the_disk(cluster):
@@ -76,15 +76,11 @@ def test_no_node_starts_until_a_restore_has_succeeded(tmp_path, file):
     serve = ["serve", "--listen", free_address(), "--data-dir", tmp_path / "1"]
     kapu("restore", tmp_path / "mistyped", *into, code=1)
     assert "has not finished" in kapu(*serve, code=78)
-    command = [os.environ["KAPU_BINARY"], "restore", "-", *into]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, env=environment()) as restore:
-        try:
-            # More than a pipe holds, so the restore has begun to read.
-            restore.stdin.write(file.read_bytes() + bytes(1 << 21))
-            restore.stdin.flush()
-            assert "another `kapu restore` runs" in kapu("restore", file, *into, code=1)
-        finally:
-            restore.kill()
+    with running("restore", "-", *into) as restore:
+        # More than a pipe holds, so the restore has begun to read.
+        restore.stdin.write(file.read_bytes() + bytes(1 << 21))
+        restore.stdin.flush()
+        assert "another `kapu restore` runs" in kapu("restore", file, *into, code=1)
     assert "has not finished" in kapu(*serve, code=78)
     kapu("restore", file, *into)
     assert not (tmp_path / "1/unfinished-restore").exists()
@@ -207,16 +203,12 @@ def test_commands_that_want_a_lock_report_the_pause(tmp_path):
 def test_the_command_watch_tells_a_script_of_the_gap(tmp_path, threads):
     """Symptom: only stderr said that events were missing."""
     with Cluster(tmp_path, []) as cluster:
-        command = [os.environ["KAPU_BINARY"], "watch", "b", "--output=json", "--endpoints", cluster.nodes[0].address]
-        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment()) as watcher:
-            try:
-                assert b"watching" in threads.submit(watcher.stderr.readline).result(TIMEOUT)
-                node, file = back_up_and_lose_the_disk(cluster)
-                kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "1")
-                cluster.heal()
-                gap = json.loads(threads.submit(watcher.stdout.readline).result(TIMEOUT))
-            finally:
-                watcher.kill()
+        with running("watch", "b", "--output=json", "--endpoints", cluster.nodes[0].address) as watcher:
+            assert b"watching" in threads.submit(watcher.stderr.readline).result(TIMEOUT)
+            node, file = back_up_and_lose_the_disk(cluster)
+            kapu("restore", file, "--pause=1h", "--data-dir", tmp_path / "1")
+            cluster.heal()
+            gap = json.loads(threads.submit(watcher.stdout.readline).result(TIMEOUT))
         assert gap["event"] == "compacted" and gap["position"].startswith(node.status()["cluster_id"])
 
 

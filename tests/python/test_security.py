@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import os
 import queue
 import re
 import resource
@@ -20,7 +19,7 @@ from etcd import lock_pb2 as etcd_lock
 from etcd.lock_pb2_grpc import LockStub
 from kapu.v1 import lock_pb2, lock_pb2_grpc
 
-from nodes import LONG_MS, TIMEOUT, Cluster, environment, kapu, poll
+from nodes import LONG_MS, TIMEOUT, Cluster, kapu, poll
 from secure import SecureCluster, User
 
 
@@ -488,23 +487,12 @@ def test_credentials_in_a_wrong_form_get_advice(secure):
     assert "give the folder" in User(secure.certs / "ca.crt").run(node, "status", code=2)
 
 
-@contextlib.contextmanager
-def running(user, node, *arguments):
-    """A process of `kapu` with the TLS folder of this user."""
-    command = [os.environ["KAPU_BINARY"], "--endpoints", node.address, "--tls-dir", user.folder, *arguments]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment()) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
-
-
 def test_a_watch_outlasts_an_empty_token_file(tmp_path, threads):
     """Symptom: while the file was replaced, the client sent an empty token, and ended with 77."""
     with SecureCluster(tmp_path, []) as cluster:
         [node], file, before = cluster.nodes, tmp_path / "user.token", cluster.access.read_text()
         user = cluster.with_token("user", 'see = [""]')
-        with running(user, node, "--token-file", file, "--timeout=1s", "watch", "a") as watcher:
+        with user.running(node, "--token-file", file, "--timeout=1s", "watch", "a") as watcher:
             assert b"watching" in threads.submit(watcher.stderr.readline).result(TIMEOUT)
             file.write_text("")
             assert "it is empty" in user.run(node, "--token-file", file, "status", code=2)
@@ -542,7 +530,7 @@ def test_a_waiter_whose_certificate_is_revoked_gets_at_most_a_short_lease(secure
 def test_a_holder_says_why_its_renewals_are_refused(secure, name, threads):
     """Symptom: the messages blamed a cluster that does not answer."""
     node, user = secure.follower(), secure.with_certificate("demoted", f'use = ["{name}"]')
-    with running(user, node, "lock", name, "--ttl=6s", "--", "sh", "-c", "echo; exec sleep 600") as holder:
+    with user.running(node, "lock", name, "--ttl=6s", "--", "sh", "-c", "echo; exec sleep 600") as holder:
         assert threads.submit(holder.stdout.readline).result(TIMEOUT) == b"\n"
         secure.access.write_text(secure.access.read_text().replace(f'use = ["{name}"]', f'see = ["{name}"]'))
         said = holder.communicate(timeout=TIMEOUT)[1].decode()

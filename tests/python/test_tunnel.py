@@ -1,9 +1,6 @@
 """A client whose only endpoint is a tunnel, which chooses a node for each new connection."""
 
-import os
-import subprocess
-
-from nodes import LONG_MS, TIMEOUT, Cluster, environment, free_address, poll
+from nodes import LONG_MS, TIMEOUT, Cluster, free_address, poll, running
 from relay import Relay
 
 
@@ -18,20 +15,16 @@ def test_a_waiter_refuses_another_cluster_and_connects_again_to_find_its_own(tmp
         node.post("/v1/lock", **lock, owner="first")
         second = threads.submit(node.post, "/v1/lock", **lock, owner="second", wait_ms=LONG_MS)
         poll(lambda: node.waiters("a"))
-        command = [os.environ["KAPU_BINARY"], "lock", "a", "--wait=forever", "--endpoints", address, "--", "true"]
-        with tunnel.listener, subprocess.Popen(command, stderr=subprocess.PIPE, env=environment()) as waiter:
-            try:
-                assert b"number 2 in line" in threads.submit(waiter.stderr.readline).result(TIMEOUT)
-                node.post("/v1/unlock", resource="a", owner="first")
-                assert second.result(TIMEOUT).ok
-                assert b"next in line" in threads.submit(waiter.stderr.readline).result(TIMEOUT)
-                tunnel.target = stranger.address
-                node.kill()
-                stranger.logs("refusing a call for another cluster")
-                assert waiter.poll() is None
-                tunnel.target = node.address
-                own.heal()
-                node.post("/v1/unlock", resource="a", owner="second")
-                assert waiter.wait(TIMEOUT) == 0
-            finally:
-                waiter.kill()
+        with tunnel.listener, running("lock", "a", "--wait=forever", "--endpoints", address, "--", "true") as waiter:
+            assert b"number 2 in line" in threads.submit(waiter.stderr.readline).result(TIMEOUT)
+            node.post("/v1/unlock", resource="a", owner="first")
+            assert second.result(TIMEOUT).ok
+            assert b"next in line" in threads.submit(waiter.stderr.readline).result(TIMEOUT)
+            tunnel.target = stranger.address
+            node.kill()
+            stranger.logs("refusing a call for another cluster")
+            assert waiter.poll() is None
+            tunnel.target = node.address
+            own.heal()
+            node.post("/v1/unlock", resource="a", owner="second")
+            assert waiter.wait(TIMEOUT) == 0
