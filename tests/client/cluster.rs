@@ -11,7 +11,7 @@ use kapu::admin::AdminCaller;
 use kapu::client::{CallOptions, Caller, OnForcedRelease};
 use kapu::clock::{BoxFuture, Clock};
 use kapu::env::{Spawn, rng};
-use kapu::error::{CallError, LeaderHint, NotLeader, RequestError};
+use kapu::error::{CallError, Denied, LeaderHint, NotLeader, RequestError};
 use kapu::lock::{Bookmark, Command, HoldId, Outcome, Query, Request, Table};
 use kapu::machine::Ticket;
 use kapu::status::{NodeInfo, NodeStatus, PartitionStatus};
@@ -47,6 +47,8 @@ pub struct Faults {
     pub misdirected: u32,
     /// Each node redirects to the next one.
     pub circle: bool,
+    /// The client lacks the permission for each request.
+    pub forbidden: bool,
 }
 
 pub struct State {
@@ -217,6 +219,9 @@ impl Cluster {
         }
         if state.foreign_node == Some(node) {
             return Err(RequestError::OtherCluster(other));
+        }
+        if state.faults.forbidden {
+            return Err(Denied::Forbidden("the identity lacks a permission".to_owned()).into());
         }
         if let Request::Command(Command::KeepAlive { holds, ttl_ms, .. }) = request {
             let now = self.time(&state);

@@ -23,6 +23,14 @@ fn proxy_with(stop: CancellationToken, tasks_running: usize, client: Client, par
     Proxy::new(client, partitions, Identity::default(), permits, stop)
 }
 
+/// Also returns what `run` has logged.
+fn with_log<T>(run: impl FnOnce() -> T) -> (T, String) {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let logger = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
+    let result = tracing::subscriber::with_default(logger, run);
+    (result, std::fs::read_to_string(log).unwrap())
+}
+
 struct Setup {
     executor: Executor,
     cluster: Cluster,
@@ -137,13 +145,27 @@ fn a_node_warns_if_it_stops_before_a_lost_request_has_expired() {
         if stops {
             setup.stop.cancel();
         }
-        let log = tempfile::NamedTempFile::new().unwrap();
-        let logger = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
-        let held = tracing::subscriber::with_default(logger, || setup.token_after_a_minute());
-        let said = std::fs::read_to_string(log).unwrap();
+        let (held, said) = with_log(|| setup.token_after_a_minute());
         assert_eq!(held, (!unlocks).then_some(token));
         assert_eq!(said.matches("force-release").count(), usize::from(stops), "{said}");
     }
+}
+
+#[test]
+fn a_node_warns_once_if_it_may_not_look_for_a_late_request_and_tries_again() {
+    let (mut setup, token, lost) = Setup::with_lost_attempt();
+    setup.unlock(token);
+    setup.cluster.apply(&lost);
+    // The first check fails for another reason.
+    setup.cluster.lock().leaders.fill(None);
+    setup.executor.run_for(ms(30_000));
+    setup.cluster.lock().leaders.fill(Some(0));
+    setup.cluster.lock().faults.forbidden = true;
+    let ((), said) = with_log(|| setup.executor.run_for(ms(60_000)));
+    assert_eq!(said.matches("lacks a permission").count(), 1, "{said}");
+    assert!(setup.cluster.holder("a").is_some());
+    setup.cluster.lock().faults.forbidden = false;
+    assert_eq!(setup.token_after_a_minute(), None);
 }
 
 #[test]
@@ -311,23 +333,18 @@ fn only_cancelled_revocations_share_a_limit_of_the_node() {
 
 #[test]
 fn only_a_cancelled_revocation_that_fails_is_logged() {
-    let log = tempfile::NamedTempFile::new().unwrap();
-    let _logging =
-        tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish());
     let mut executor = Executor::new();
     let world = executor.world.clone();
-    executor.block_on(async move {
+    let revoke = async move {
         let stuck = Stuck::new(world).await;
         stuck.revoke_and_cancel().await;
         stuck.proxy.revoke(stuck.leases[0]).await.unwrap_err();
         stuck.world.sleep(ms(60_000)).await;
-        let log = std::fs::read_to_string(&log).unwrap();
-        assert_eq!(log.matches("etcdctl lease revoke").count(), Stuck::LEASES, "{log}");
-        assert!(
-            stuck.leases.iter().all(|lease| log.contains(&lease.to_string())),
-            "{log}"
-        );
-    });
+        stuck.leases
+    };
+    let (leases, log) = with_log(|| executor.block_on(revoke));
+    assert_eq!(log.matches("etcdctl lease revoke").count(), Stuck::LEASES, "{log}");
+    assert!(leases.iter().all(|lease| log.contains(&lease.to_string())), "{log}");
 }
 
 const SESSION: &str = ".session/0/s";
