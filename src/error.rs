@@ -172,11 +172,8 @@ impl CallError {
     /// Whether the node and the client do not accept each other. Other nodes may still accept the client: this one may
     /// have old files, or belong to another cluster.
     #[must_use]
-    pub const fn is_unauthenticated(&self) -> bool {
-        matches!(
-            self,
-            Self::Tls { .. } | Self::Request(RequestError::Denied(Denied::Unauthenticated(_)))
-        )
+    pub fn is_unauthenticated(&self) -> bool {
+        self.unauthenticated().is_some()
     }
 
     /// The reason for users, if [`CallError::is_unauthenticated`].
