@@ -126,15 +126,12 @@ fn revoke(folder: &Path, name: &str) -> Result<String, Failure> {
     let authority = Authority::open(folder)?;
     let Revoked { is_node, count } = authority.revoke(name)?;
     warn_of_other_cas(&authority);
-    let action = match authority.other_cas().is_empty() {
-        true => "Copy",
-        false => {
-            "ca.crl has one list for each CA, and only the first is new. Replace each other list with the newest one of its CA. Then copy"
-        }
-    };
-    let subfolders = match authority.other_cas().is_empty() {
-        true => "are up to date already",
-        false => "may have old lists of other CAs, so replace them too",
+    let (action, subfolders) = match authority.other_cas().is_empty() {
+        true => ("Copy", "are up to date already"),
+        false => (
+            "ca.crl has one list for each CA, and only the first is new. Replace each other list with the newest one of its CA. Then copy",
+            "may have old lists of other CAs, so replace them too",
+        ),
     };
     let (folder, clients) = (folder.display(), if is_node { " and of each client" } else { "" });
     Ok(format!(
