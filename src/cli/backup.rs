@@ -19,10 +19,12 @@ use crate::clock::{Clock as _, SystemClock, millis};
 use crate::limits;
 use crate::status::NodeStatus;
 use crate::storage::file::sync_directory;
-use crate::types::{ClusterId, PartitionId};
+use crate::types::PartitionId;
 use crate::wire::backup::{BackupDecoder, BackupEncoder};
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+/// The pause after no endpoint has replied.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(250);
 /// How long a failed backup waits for the nodes that are not among its endpoints.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The names of temporary files begin with this.
@@ -214,23 +216,39 @@ async fn diagnose(partition: u32, Failure { exit, message }: Failure, client: &C
     )
 }
 
+/// The endpoints that are members of the cluster, with their status. Asks again until there is at least one.
+async fn find_members(client: &Client) -> Result<Vec<(String, NodeStatus)>, Failure> {
+    let deadline = SystemClock.now().saturating_add(client.timeout());
+    let cluster = client.cluster().await?;
+    let time_left = || deadline.saturating_sub(SystemClock.now());
+    loop {
+        let (mut members, mut why) = (Vec::new(), "the cluster is not founded yet".to_owned());
+        let administrator = client.administrator().with_timeout(time_left().max(ASK_AGAIN_AFTER));
+        for (endpoint, status) in administrator.status().await {
+            match status {
+                Ok(status) if status.map_revision == 0 || cluster.is_some_and(|id| id != status.cluster_id) => {}
+                Ok(status) => members.push((endpoint, status)),
+                Err(error) => match error.unauthenticated() {
+                    Some(denied) if cluster.is_none() => return Err(ClientError::from(denied).into()),
+                    _ => why = error.to_string(),
+                },
+            }
+        }
+        if !members.is_empty() {
+            return Ok(members);
+        }
+        if time_left() <= ASK_AGAIN_AFTER {
+            return Err(Failure::new(Exit::Unavailable, why));
+        }
+        SystemClock.sleep(ASK_AGAIN_AFTER).await;
+    }
+}
+
 /// The header of the file, and the endpoints that reply.
 async fn describe(client: &Client) -> Result<(BackupHeader, Vec<String>), Failure> {
-    let cluster = client.cluster().await?;
-    let (mut statuses, mut why) = (Vec::new(), "the cluster is not founded yet".to_owned());
-    for (endpoint, status) in client.administrator().status().await {
-        match status {
-            Ok(status) if status.map_revision == 0 || cluster.is_some_and(|id: ClusterId| id != status.cluster_id) => {}
-            Ok(status) => statuses.push((endpoint, status)),
-            Err(error) => match error.unauthenticated() {
-                Some(denied) if cluster.is_none() => return Err(ClientError::from(denied).into()),
-                _ => why = error.to_string(),
-            },
-        }
-    }
-    let (endpoints, statuses): (_, Vec<_>) = statuses.into_iter().unzip();
+    let (endpoints, statuses): (_, Vec<_>) = find_members(client).await?.into_iter().unzip();
     let newest = statuses.into_iter().max_by_key(|status| status.map_revision);
-    let newest = newest.ok_or_else(|| Failure::new(Exit::Unavailable, why))?;
+    let newest = newest.expect("at least one member has replied");
     let header = BackupHeader {
         created_at_ms: millis(SystemClock.wall()),
         partitions: u32::try_from(newest.partitions.len()).expect("at most PARTITIONS_MAX"),

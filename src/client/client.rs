@@ -391,7 +391,7 @@ impl Client {
         &self.core.guarded
     }
 
-    pub(super) const fn timeout(&self) -> Duration {
+    pub(crate) const fn timeout(&self) -> Duration {
         self.timeout
     }
 

@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shutil
+import socket
 import struct
 import subprocess
 
@@ -198,6 +199,21 @@ def test_commands_that_want_a_lock_report_the_pause(tmp_path):
             assert said.count(pause) == 1 and f"within 1s: {reason}" in said
             assert pause in kapu("lock", *lock, "--quiet", "--at-least=1m", "--", "true", code=69)
             assert kapu("try-lock", *lock, "--wait=1s", code=1).count(pause) == 1
+
+
+def test_a_backup_waits_for_its_only_endpoint(tmp_path, threads):
+    """Symptom: it gave up after one attempt, or after 2 s, also with a long --timeout."""
+    with Cluster(tmp_path, []) as cluster:
+        [node], file = cluster.nodes, tmp_path / "backup"
+        node.kill()
+        assert node.address in kapu("backup", file, "--timeout=1s", "--endpoints", node.address, code=69)
+        host, port = node.address.split(":")
+        with socket.create_server((host, int(port))) as server:
+            server.settimeout(TIMEOUT)
+            backup = threads.submit(kapu, "backup", file, f"--timeout={TIMEOUT}s", "--endpoints", node.address)
+            server.accept()[0].close()
+        cluster.heal()
+        assert "is complete" in backup.result()
 
 
 def test_the_command_watch_tells_a_script_of_the_gap(tmp_path, threads):
