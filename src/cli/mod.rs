@@ -58,7 +58,7 @@ use crate::cli::output::Output;
 use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
 use crate::config::CLIENT_ADDRESS_DEFAULT;
-use crate::security::{Credentials, NODE_NAME_DEFAULT, Tls};
+use crate::security::{Credentials, NODE_NAME_DEFAULT};
 use crate::trace::{self, Trace};
 
 const EXIT_CODES: &str = "Exit codes:
@@ -148,8 +148,11 @@ impl Global {
             self.tls_node_name.as_deref(),
             self.token_file.as_deref(),
         )?;
-        let own = credentials.tls.as_ref().and_then(Tls::first_to_expire);
-        if let Some(warning) = own.and_then(|own| own.expiry_warning(SystemClock.wall())) {
+        if let Some(warning) = credentials
+            .tls
+            .as_ref()
+            .and_then(|tls| tls.expiry_warning(SystemClock.wall()))
+        {
             output::note(warning);
         }
         Ok(credentials)

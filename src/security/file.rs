@@ -20,10 +20,20 @@ impl FileError {
         let (path, reason) = (path.to_owned(), reason.to_string());
         Self { path, reason }
     }
+
+    pub(super) fn is_about(&self, file_name: &str) -> bool {
+        self.path.ends_with(file_name)
+    }
 }
 
 /// Refuses an item of PEM that does not begin its line. The parser would silently skip it.
 pub fn check_pem_lines(path: &Path, text: &str) -> Result<(), FileError> {
+    if text.starts_with("\u{feff}-----BEGIN ") {
+        return Err(FileError::new(
+            path,
+            "it begins with a byte order mark; save it without that",
+        ));
+    }
     let begins_late = |line: &str| line.rfind("-----BEGIN ").is_some_and(|at| at > 0);
     match text.split(['\n', '\r']).any(begins_late) {
         true => Err(FileError::new(

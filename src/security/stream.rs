@@ -80,10 +80,12 @@ impl Stream {
         config.alpn_protocols = vec![protocol.into()];
         let handshake = TlsConnector::from(Arc::new(config)).connect(configs.trust.node_name.clone(), socket);
         let stream = TlsStream::from(handshake.await.map_err(|error| failure.record(error))?);
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        if let Err(error) = configs.trust.check_lists(chain) {
+            return Err(failure.record(io::Error::other(error)));
+        }
         // rustls also accepts a wildcard, and a company may have given one to many machines.
-        let server = configs
-            .trust
-            .certificate(stream.get_ref().1.peer_certificates().unwrap_or_default());
+        let server = configs.trust.certificate(chain);
         if tls.connects_to_nodes() && !server.is_some_and(|server| server.is_node()) {
             return Err(failure.record(io::Error::other(rustls::Error::from(
                 rustls::CertificateError::NotValidForName,
@@ -107,10 +109,13 @@ impl Stream {
         let handshake = tokio_rustls::TlsAcceptor::from(config).accept(socket).into_fallible();
         let stream = handshake
             .await
-            .map_err(|(error, socket)| (failure.record(error), socket))?
-            .into();
+            .map_err(|(error, socket)| (failure.record(error), socket))?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        if let Err(error) = tls.configs().trust.check_lists(chain) {
+            return Err((failure.record(io::Error::other(error)), stream.into_inner().0));
+        }
         Ok(Self::Tls(Box::new(Secured {
-            stream,
+            stream: stream.into(),
             tls,
             verified,
             failure,

@@ -7,7 +7,10 @@
 mod configs;
 mod files;
 #[cfg(feature = "node")]
+mod issuers;
+#[cfg(feature = "node")]
 mod revocations;
+mod revoked;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -89,11 +92,11 @@ impl Tls {
 
     fn load_as(role: Role, folder: &Path, node_name: &str) -> Result<Self, FileError> {
         let configs = Configs::new(Files::read(folder)?, role, node_name)?;
+        #[cfg(feature = "node")]
+        revocations::check(&configs, &configs.files)?;
         if let Some(error) = configs.refusal {
             return Err(error);
         }
-        #[cfg(feature = "node")]
-        revocations::check(&configs.files, &configs.files)?;
         Ok(Self(Arc::new(Shared {
             folder: folder.to_owned(),
             node_name: node_name.to_owned(),
@@ -126,13 +129,15 @@ impl Tls {
             return Ok(false);
         }
         let configs = Configs::new(files, shared.role, &shared.node_name)?;
+        #[cfg(feature = "node")]
+        revocations::check(&configs, &old.files)?;
         // A node whose own certificate is revoked or has expired must still refuse revoked clients and peers.
         let only_revokes = configs.files.pair == old.files.pair && configs.files.ca == old.files.ca;
-        if !only_revokes && let Some(error) = configs.refusal {
+        if let Some(error) = configs.refusal.clone()
+            && (!only_revokes || error.is_about(Self::REVOKED))
+        {
             return Err(error);
         }
-        #[cfg(feature = "node")]
-        revocations::check(&configs.files, &old.files)?;
         *shared.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(configs);
         shared.revision.fetch_add(1, Ordering::Release);
         Ok(true)
@@ -145,15 +150,18 @@ impl Tls {
         files.ca.clone() + files.revoked.as_deref().unwrap_or_default()
     }
 
-    /// The own certificate, or an intermediate one if that expires earlier.
+    /// The end of the own certificate, or of one of its CAs if that is earlier. In seconds since the Unix epoch.
     #[cfg(feature = "node")]
     #[must_use]
-    pub fn first_to_expire(&self) -> Option<super::Certificate> {
-        self.configs()
-            .chain
-            .iter()
-            .cloned()
-            .min_by_key(super::Certificate::expires_at)
+    pub fn expires_at(&self) -> Option<i64> {
+        self.configs().chain.first()?.expires_at()
+    }
+
+    /// A text for users if the own certificate or one of its CAs ends soon. `now` counts from the Unix epoch.
+    #[cfg(feature = "node")]
+    #[must_use]
+    pub fn expiry_warning(&self, now: Duration) -> Option<String> {
+        self.configs().chain.iter().find_map(|one| one.expiry_warning(now))
     }
 
     /// Whether the certificate of this node was invalid at the last change of the files, and still is.

@@ -127,10 +127,10 @@ impl Exporter {
             "1 if `kapu status` shows a warning of this node about this topic",
             warnings,
         );
-        if let Some(end) = self.tls.as_ref().and_then(|tls| tls.first_to_expire()?.expires_at()) {
+        if let Some(end) = self.tls.as_ref().and_then(Tls::expires_at) {
             out.register(
                 "kapu_certificate_expiry_timestamp_seconds",
-                "The end of the certificate of this node, or of an intermediate one if that is earlier",
+                "The end of the certificate of this node, or of one of its CAs if that is earlier",
                 gauge(end),
             );
         }

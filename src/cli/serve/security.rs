@@ -153,10 +153,7 @@ impl Reloader {
     }
 
     fn publish(&mut self, has_refused: bool) {
-        let expiry = self
-            .tls
-            .as_ref()
-            .and_then(|tls| tls.first_to_expire()?.expiry_warning(SystemClock.wall()));
+        let expiry = self.tls.as_ref().and_then(|tls| tls.expiry_warning(SystemClock.wall()));
         warn_once(expiry, &mut self.expiry_warning);
         let missing_list = self.tls.as_ref().and_then(Tls::ca_without_list).map(|ca| {
             format!("it lacks the list of {ca}, so it accepts revoked certificates; add the newest list of that CA to its ca.crl")

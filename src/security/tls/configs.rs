@@ -8,15 +8,19 @@ use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
+use rustls::{CertRevocationListError, CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 
+use super::revoked::Revoked;
 use super::{Files, Tls};
 use crate::date::date;
 use crate::security::{Certificate, FileError};
 
 const VERSIONS_ARE_SUPPORTED: &str = "ring supports TLS 1.2 and 1.3";
+/// What ring can verify.
+pub const SIGNATURES: &str = "sign with SHA-256 or SHA-384, and with a key of the type P-256, P-384, Ed25519, or RSA with at least 2048 bits. \
+                              For RSA-PSS, the salt must be as long as the digest";
 
 /// Whose certificate it is.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,31 +37,35 @@ pub struct Trust {
     pub node_name: ServerName<'static>,
     servers: Arc<WebPkiServerVerifier>,
     clients: Arc<dyn ClientCertVerifier>,
+    revoked: Revoked,
 }
 
 impl Trust {
     fn new(files: &Files, node_name: &str, provider: &Arc<CryptoProvider>) -> Result<Self, FileError> {
-        let mut roots = RootCertStore::empty();
-        for root in files.parse(Tls::CA, &files.ca, "a certificate")? {
-            roots.add(root).map_err(|error| files.error(Tls::CA, error))?;
-        }
-        let revoked = match &files.revoked {
+        let cas = files.parse(Tls::CA, &files.ca, "a certificate")?;
+        let lists = match &files.revoked {
             Some(text) => files.parse(Tls::REVOKED, text, "a revocation list")?,
             None => Vec::new(),
         };
+        let (revoked, mut roots) = (Revoked::new(&lists), RootCertStore::empty());
+        for root in revoked.valid_cas(cas) {
+            roots.add(root).map_err(|error| files.error(Tls::CA, error))?;
+        }
         // A CA without a list has revoked nothing.
         let servers = WebPkiServerVerifier::builder_with_provider(roots.clone().into(), Arc::clone(provider))
-            .with_crls(revoked.clone())
+            .with_crls(lists.clone())
             .allow_unknown_revocation_status();
         let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(provider))
-            .with_crls(revoked)
+            .with_crls(lists)
             .allow_unknown_revocation_status()
             .allow_unauthenticated();
         let bad_name = |_| FileError::new(&files.folder, format!("the node name {node_name:?} is not a DNS name"));
+        let bad_lists = |error| files.error(Tls::REVOKED, explain_lists(&error));
         Ok(Self {
             node_name: node_name.to_owned().try_into().map_err(bad_name)?,
-            servers: servers.build().map_err(|error| files.error(Tls::REVOKED, error))?,
-            clients: clients.build().map_err(|error| files.error(Tls::REVOKED, error))?,
+            servers: servers.build().map_err(bad_lists)?,
+            clients: clients.build().map_err(bad_lists)?,
+            revoked,
         })
     }
 
@@ -65,8 +73,8 @@ impl Trust {
     pub fn verify_server(&self, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
         let (first, rest) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         self.servers
-            .verify_server_cert(first, rest, &self.node_name, &[], UnixTime::now())
-            .map(drop)
+            .verify_server_cert(first, rest, &self.node_name, &[], UnixTime::now())?;
+        self.check_lists(chain)
     }
 
     /// Verifies the chain of the side that has opened a connection. A client with a token has none.
@@ -74,7 +82,16 @@ impl Trust {
         let Some((first, rest)) = chain.split_first() else {
             return Ok(());
         };
-        self.clients.verify_client_cert(first, rest, UnixTime::now()).map(drop)
+        self.clients.verify_client_cert(first, rest, UnixTime::now())?;
+        self.check_lists(chain)
+    }
+
+    /// The only check that the handshake of rustls lacks; see [`Revoked::contains`].
+    pub fn check_lists(&self, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
+        match chain.first().is_some_and(|first| self.revoked.contains(first)) {
+            true => Err(CertificateError::Revoked.into()),
+            false => Ok(()),
+        }
     }
 
     /// The first certificate of a chain.
@@ -83,15 +100,33 @@ impl Trust {
     }
 
     /// Checks that other nodes accept this chain in both directions.
-    fn verify_node(&self, chain: &[CertificateDer<'_>]) -> Result<(), String> {
+    fn verify_node(&self, chain: &[CertificateDer<'_>], files: &Files) -> Result<(), FileError> {
         if !self.certificate(chain).is_some_and(|own| own.is_node()) {
             let name = self.node_name.to_str();
-            return Err(format!(
-                "a node needs a certificate with the DNS name {name}; `kapu certs node` creates one"
-            ));
+            let reason = format!("a node needs a certificate with the DNS name {name}; `kapu certs node` creates one");
+            return Err(files.error(Tls::CERTIFICATE, reason));
         }
         let verified = self.verify_server(chain).and_then(|()| self.verify_client(chain));
-        verified.map_err(|error| format!("this node would refuse it from another node: {}", explain(&error)))
+        verified.map_err(|error| {
+            let (file, effect) = match error {
+                Error::InvalidCertRevocationList(_) => {
+                    (Tls::REVOKED, "with it, this node would refuse its own certificate")
+                }
+                _ => (Tls::CERTIFICATE, "this node would refuse it from another node"),
+            };
+            files.error(file, format!("{effect}: {}", explain(&error)))
+        })
+    }
+}
+
+fn explain_lists(error: &VerifierBuilderError) -> String {
+    match error {
+        VerifierBuilderError::NoRootAnchors => "it revokes each CA in ca.crt; add another CA there".to_owned(),
+        VerifierBuilderError::InvalidCrl(CertRevocationListError::ParseError) => {
+            "a list is damaged, or has version 1. For version 2, `openssl ca` needs `crlnumber` in its settings"
+                .to_owned()
+        }
+        error => error.to_string(),
     }
 }
 
@@ -99,7 +134,14 @@ impl Trust {
 pub fn explain(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-            "no CA in ca.crt has issued the certificate".to_owned()
+            "no CA in ca.crt has issued the certificate. If an intermediate CA has, append that one to tls.crt".to_owned()
+        }
+        Error::InvalidCertificate(
+            CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        ) => format!("the certificate or its CA has an unsupported signature; {SIGNATURES}"),
+        Error::InvalidCertRevocationList(CertRevocationListError::BadSignature) => {
+            "the list of its CA in ca.crl is from another key; a CA with a new key needs a new name".to_owned()
         }
         Error::InvalidCertificate(CertificateError::Revoked) => "the certificate is revoked".to_owned(),
         Error::InvalidCertificate(CertificateError::NotValidForName) => {
@@ -123,6 +165,11 @@ pub fn explain(error: &Error) -> String {
             if matches!(other.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity)) =>
         {
             "the certificate is that of a CA; use one with basicConstraints=CA:FALSE".to_owned()
+        }
+        Error::InvalidCertificate(CertificateError::Other(other))
+            if matches!(other.0.downcast_ref(), Some(webpki::Error::NameConstraintViolation)) =>
+        {
+            "the CA may not issue a name in the certificate. If that is the node name, choose another one with --tls-node-name".to_owned()
         }
         Error::InvalidCertificate(error) => error.to_string(),
         Error::AlertReceived(alert) if refuses_our_certificate(error) => {
@@ -165,8 +212,8 @@ fn date_of(time: UnixTime) -> impl Display {
 pub struct Configs {
     pub files: Files,
     pub trust: Trust,
-    /// The own certificate, then the intermediate ones.
-    #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only nodes parse dates"))]
+    /// The own certificate and its CAs, in the order in which they expire.
+    #[cfg(feature = "node")]
     pub chain: Vec<Certificate>,
     /// Why other nodes refuse that chain, if it is that of a node.
     pub refusal: Option<FileError>,
@@ -197,8 +244,9 @@ impl Configs {
         let provider = Arc::new(provider);
         let (trust, own) = (Trust::new(&files, node_name, &provider)?, files.own(&provider)?);
         let chain = own.as_ref().map_or(&[][..], |own| &own.cert);
-        let refusal = (role == Role::Node).then(|| trust.verify_node(chain).err()).flatten();
-        let refusal = refusal.map(|reason| files.error(Tls::CERTIFICATE, reason));
+        let refusal = (role == Role::Node)
+            .then(|| trust.verify_node(chain, &files).err())
+            .flatten();
         let resolver = own.clone().map(|own| Arc::new(SingleCertAndKey::from(own)));
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
@@ -221,13 +269,13 @@ impl Configs {
             server.send_tls13_tickets = 0;
             Arc::new(server)
         });
-        let chain = chain.chunks(1).filter_map(|one| trust.certificate(one)).collect();
         Ok(Self {
+            #[cfg(feature = "node")]
+            chain: with_its_cas(chain, &files, node_name),
             #[cfg(feature = "node")]
             ca_without_list: super::revocations::ca_without_list(&files),
             files,
             trust,
-            chain,
             refusal,
             own,
             client,
@@ -238,8 +286,20 @@ impl Configs {
     /// Verifies a refused chain again, because the cause may have been a wrong clock.
     pub fn is_still_refused(&self) -> bool {
         let chain = self.own.as_ref().map_or(&[][..], |own| &own.cert);
-        self.refusal.is_some() && self.trust.verify_node(chain).is_err()
+        self.refusal.is_some() && self.trust.verify_node(chain, &self.files).is_err()
     }
+}
+
+/// kapu accepts an expired CA in `ca.crt`, but clients with OpenSSL do not.
+#[cfg(feature = "node")]
+fn with_its_cas(chain: &[CertificateDer<'_>], files: &Files, node_name: &str) -> Vec<Certificate> {
+    let issuers = super::issuers::Issuers::new(files);
+    let own = issuers.all().first().filter(|_| !chain.is_empty());
+    let cas = own.into_iter().flat_map(|own| issuers.up_from(&own.issuer));
+    let ders = chain.iter().chain(cas.map(|ca| &ca.der));
+    let mut all: Vec<_> = ders.map(|der| Certificate::new(der, node_name)).collect();
+    all.sort_by_cached_key(Certificate::expires_at);
+    all
 }
 
 #[cfg(test)]

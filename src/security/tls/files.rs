@@ -85,10 +85,17 @@ impl Files {
             .remove(0);
         match CertifiedKey::from_der(chain, key, provider) {
             Ok(own) => Ok(Some(Arc::new(own))),
-            Err(Error::InconsistentKeys(_)) => {
-                Err(self.error(Tls::KEY, "it is not the key of tls.crt; replace both files together"))
+            Err(Error::InconsistentKeys(_)) => Err(self.error(
+                Tls::KEY,
+                "it is not the key of tls.crt; replace both files together. It must be the key of the first certificate in tls.crt",
+            )),
+            Err(error @ Error::InvalidCertificate(_)) => {
+                Err(self.error(Tls::CERTIFICATE, format!("it is not supported: {error}")))
             }
-            Err(error) => Err(self.error(Tls::CERTIFICATE, format!("it or its key is not supported: {error}"))),
+            Err(_) => Err(self.error(
+                Tls::KEY,
+                "its type is not supported, or it is damaged; use P-256, P-384, Ed25519, or RSA with 2048 to 4096 bits",
+            )),
         }
     }
 }

@@ -1,32 +1,71 @@
-//! Refuses revocation lists with which a revoked certificate would silently be valid.
+//! Refuses revocation lists with which a revoked certificate would silently be valid, or a valid one would be refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use x509_parser::asn1_rs::{Any, FromDer as _};
+use x509_parser::extensions::ParsedExtension;
 use x509_parser::num_bigint::BigUint;
+use x509_parser::revocation_list::CertificateRevocationList;
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
-use super::{Files, Tls};
+use super::configs::SIGNATURES;
+use super::issuers::{Entry, Issuers};
+use super::{Configs, Files, Tls};
 use crate::security::FileError;
 
-/// Checks the lists in the `new` files, and that they continue those in the `old` files.
-pub fn check(new: &Files, old: &Files) -> Result<(), FileError> {
-    compare(new, old).map_err(|reason| new.error(Tls::REVOKED, reason))
+const NEW_KEY_ADVICE: &str = "a CA with a new key needs a new name";
+
+/// Checks the lists in `new`, and that they continue those in the `old` files.
+pub fn check(new: &Configs, old: &Files) -> Result<(), FileError> {
+    let signatures = verify_signatures(&new.files, new.client.crypto_provider());
+    let checked = compare(&new.files, old).and(signatures);
+    checked.map_err(|reason| new.files.error(Tls::REVOKED, reason))
+}
+
+/// rustls verifies a list only in a handshake. If that fails, it refuses all certificates of that CA.
+fn verify_signatures(files: &Files, provider: &CryptoProvider) -> Result<(), String> {
+    let (issuers, algorithms) = (Issuers::new(files), provider.signature_verification_algorithms.all);
+    for der in encoded_lists(files) {
+        let (_, list) = parse_x509_crl(&der).map_err(|error| error.to_string())?;
+        let (name, algorithm) = (list.issuer().to_string(), signature_algorithm(&der));
+        if !algorithms
+            .iter()
+            .any(|known| Some(&*known.signature_alg_id()) == algorithm)
+        {
+            return Err(format!("the list of {name} has an unsupported signature; {SIGNATURES}"));
+        }
+        let has_signed = |ca: &Entry| {
+            parse_x509_certificate(&ca.der).is_ok_and(|(_, ca)| list.verify_signature(ca.public_key()).is_ok())
+        };
+        if issuers.has(&name) && !issuers.named(&name).any(has_signed) {
+            return Err(format!(
+                "the list of {name} is not signed by the CA with that name in ca.crt or tls.crt; {NEW_KEY_ADVICE}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The bytes that rustls compares. A list is a sequence of its content, this algorithm, and the signature.
+fn signature_algorithm(list: &[u8]) -> Option<&[u8]> {
+    let (_, sequence) = Any::from_der(list).ok()?;
+    let (after_content, _) = Any::from_der(sequence.data).ok()?;
+    Some(Any::from_der(after_content).ok()?.1.data)
 }
 
 fn compare(new: &Files, old: &Files) -> Result<(), String> {
-    let (old_subjects, new_subjects, new_lists) = (subjects(old), subjects(new), lists(new)?);
+    let (old_issuers, new_issuers, new_lists) = (Issuers::new(old), Issuers::new(new), lists(new)?);
     for (issuer, old_list) in &lists(old)? {
-        let is_trusted = new_subjects.contains(issuer);
-        // An issuer that is in none of the files may be the intermediate CA of a client. `kapu certs` creates none.
-        if !is_trusted && (old_subjects.contains(issuer) || is_kapu_ca(issuer)) {
+        if !may_be_trusted(issuer, &old_issuers, &new_issuers) {
             continue;
         }
-        let Some(new_list) = new_lists.get(issuer).filter(|list| list.version >= old_list.version) else {
-            let advice = match is_trusted {
+        let Some(new_list) = new_lists.get(issuer).filter(|list| list.can_replace(old_list)) else {
+            let advice = match new_issuers.has(issuer) {
                 true => "",
-                false => ". If that CA is no longer used, restart this process",
+                false => ". If no certificate of that CA can be valid any more, restart this process",
             };
             return Err(format!(
                 "the list of {issuer} is missing, or older than the one in use; the file needs the newest list of each CA{advice}"
@@ -43,10 +82,22 @@ fn compare(new: &Files, old: &Files) -> Result<(), String> {
     Ok(())
 }
 
+/// Whether the `new` files may accept certificates of this CA. A client can bring an intermediate CA with it.
+fn may_be_trusted(name: &str, old: &Issuers, new: &Issuers) -> bool {
+    match old.has(name) {
+        true => new.has(name) || old.up_from(name).any(|ca| new.has(&ca.issuer)),
+        // `kapu certs` creates no intermediate CA.
+        false => new.has(name) || !is_kapu_ca(name),
+    }
+}
+
 /// A trusted CA of `kapu certs` whose list is not in `ca.crl`. Unlike other CAs, these always have one.
 pub fn ca_without_list(files: &Files) -> Option<String> {
-    let mut kapu_cas = subjects(files).into_iter().filter(|name| is_kapu_ca(name));
-    kapu_cas.find(|name| lists(files).is_ok_and(|lists| !lists.contains_key(name)))
+    let (issuers, lists) = (Issuers::new(files), lists(files).ok()?);
+    let mut names = issuers.all().iter().map(|entry| &entry.subject);
+    names
+        .find(|name| is_kapu_ca(name) && !lists.contains_key(*name))
+        .cloned()
 }
 
 fn is_kapu_ca(name: &str) -> bool {
@@ -54,40 +105,63 @@ fn is_kapu_ca(name: &str) -> bool {
         .is_some_and(|name| name.starts_with(Tls::KAPU_CA_PREFIX))
 }
 
-/// The names in `ca.crt`, and those of the intermediate CAs in `tls.crt`.
-fn subjects(files: &Files) -> BTreeSet<String> {
-    let texts = files.pair.iter().flatten().map(|(chain, _)| chain).chain([&files.ca]);
-    let certificates = texts
-        .flat_map(|text| CertificateDer::pem_slice_iter(text.as_bytes()))
-        .flatten();
-    certificates
-        .filter_map(|der| Some(parse_x509_certificate(&der).ok()?.1.subject().to_string()))
-        .collect()
-}
-
 struct List {
     /// Its number and its time.
     version: (Option<BigUint>, i64),
+    /// The key that has signed it, if the list names that.
+    key_id: Option<Vec<u8>>,
+    /// Whether it has no distribution point, which would limit it to some certificates.
+    is_for_all_certificates: bool,
     serials: BTreeSet<BigUint>,
+}
+
+impl List {
+    fn new(list: &CertificateRevocationList<'_>) -> Self {
+        let (mut key_id, mut is_for_all_certificates) = (None, true);
+        for extension in list.extensions() {
+            match extension.parsed_extension() {
+                ParsedExtension::AuthorityKeyIdentifier(ca) => {
+                    key_id = ca.key_identifier.as_ref().map(|id| id.0.to_vec())
+                }
+                ParsedExtension::IssuingDistributionPoint(_) => is_for_all_certificates = false,
+                _ => {}
+            }
+        }
+        Self {
+            version: (list.crl_number().cloned(), list.last_update().timestamp()),
+            key_id,
+            is_for_all_certificates,
+            serials: list
+                .iter_revoked_certificates()
+                .map(|one| one.serial().clone())
+                .collect(),
+        }
+    }
+
+    /// Whether the certificates that the `old` list revokes stay invalid with this one.
+    fn can_replace(&self, old: &Self) -> bool {
+        match (&self.key_id, &old.key_id) {
+            // The lists of two keys have no order. If rustls uses this one for a certificate of the other key, it
+            // refuses that certificate.
+            (Some(key), Some(old_key)) if key != old_key => self.is_for_all_certificates,
+            _ => self.version >= old.version,
+        }
+    }
+}
+
+fn encoded_lists(files: &Files) -> impl Iterator<Item = CertificateRevocationListDer<'static>> {
+    CertificateRevocationListDer::pem_slice_iter(files.revoked.as_deref().unwrap_or_default().as_bytes()).flatten()
 }
 
 /// The list of each issuer.
 fn lists(files: &Files) -> Result<BTreeMap<String, List>, String> {
-    let (text, mut lists) = (files.revoked.as_deref().unwrap_or_default(), BTreeMap::new());
-    for der in CertificateRevocationListDer::pem_slice_iter(text.as_bytes()).flatten() {
+    let mut lists = BTreeMap::new();
+    for der in encoded_lists(files) {
         let (_, list) = parse_x509_crl(&der).map_err(|error| error.to_string())?;
-        let version = (list.crl_number().cloned(), list.last_update().timestamp());
-        let serials = list
-            .iter_revoked_certificates()
-            .map(|one| one.serial().clone())
-            .collect();
-        if lists
-            .insert(list.issuer().to_string(), List { version, serials })
-            .is_some()
-        {
+        let name = list.issuer();
+        if lists.insert(name.to_string(), List::new(&list)).is_some() {
             return Err(format!(
-                "it has two lists of {}; keep only the newest one",
-                list.issuer()
+                "it has two lists of {name}. If one key has signed both, keep only the newest one; {NEW_KEY_ADVICE}"
             ));
         }
     }

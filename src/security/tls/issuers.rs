@@ -1,0 +1,56 @@
+//! The certificates in `tls.crt` and `ca.crt`, and which of them has issued which.
+
+use std::iter::successors;
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use x509_parser::parse_x509_certificate;
+
+use super::Files;
+
+/// One certificate in the files.
+pub struct Entry {
+    pub der: CertificateDer<'static>,
+    pub subject: String,
+    pub issuer: String,
+    expires_at: i64,
+}
+
+/// The own certificate first, if there is one.
+pub struct Issuers(Vec<Entry>);
+
+impl Issuers {
+    pub fn new(files: &Files) -> Self {
+        let texts = files.pair.iter().flatten().map(|(chain, _)| chain).chain([&files.ca]);
+        let entry = |der: CertificateDer<'static>| {
+            let (_, parsed) = parse_x509_certificate(&der).ok()?;
+            Some(Entry {
+                subject: parsed.subject().to_string(),
+                issuer: parsed.issuer().to_string(),
+                expires_at: parsed.validity().not_after.timestamp(),
+                der,
+            })
+        };
+        let ders = texts.flat_map(|text| CertificateDer::pem_slice_iter(text.as_bytes()));
+        Self(ders.flatten().filter_map(entry).collect())
+    }
+
+    pub fn all(&self) -> &[Entry] {
+        &self.0
+    }
+
+    pub fn named(&self, name: &str) -> impl Iterator<Item = &Entry> {
+        self.0.iter().filter(move |entry| entry.subject == name)
+    }
+
+    pub fn has(&self, name: &str) -> bool {
+        self.named(name).next().is_some()
+    }
+
+    /// The certificate with this name, its issuer, and so on. Of those with one name, this takes the last to expire.
+    pub fn up_from(&self, name: &str) -> impl Iterator<Item = &Entry> {
+        let find = |name: &str| self.named(name).max_by_key(|entry| entry.expires_at);
+        // A root has issued itself, and two CAs may have issued each other.
+        successors(find(name), move |entry| find(&entry.issuer)).take(self.0.len())
+    }
+}
