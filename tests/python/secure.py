@@ -72,7 +72,8 @@ class SecureCluster(Cluster):
         self.access.write_text(self.access.read_text() + table)
         for node in self.nodes:
             node.reload()
-        poll(lambda: all(node.send_once("GET", "/livez", **user.options).ok for node in self.nodes))
+        # With --open-probes, /livez would also answer a stranger.
+        poll(lambda: all(node.send_once("GET", "/v1/status", **user.options).status_code != 401 for node in self.nodes))
         return user
 
     def audit(self, node):

@@ -79,10 +79,13 @@ def test_a_stream_to_a_hung_node_ends(cluster, url, name):
             list(stream.iter_lines())
 
 
-def test_calls_avoid_a_dead_node_before_its_health_check_fails(follower, url):
+def test_calls_avoid_a_dead_node_before_its_health_check_fails(cluster, follower, tmp_path):
     """Symptom: each stop of a node failed a third of the calls for 5 s."""
-    follower.kill()
-    assert [requests.get(f"{url}/livez", timeout=TIMEOUT).status_code for _ in range(6)] == [200] * 6
+    address = free_address()
+    with haproxy(tmp_path, re.sub(r"(?m)^ *server .*", r"\g<0> inter 1h", configuration(cluster, address))):
+        poll(lambda: probe(f"http://{address}") == 200)
+        follower.kill()
+        assert [probe(f"http://{address}") for _ in range(6)] == [200] * 6
 
 
 class OtherGrpcServer(http.server.BaseHTTPRequestHandler):

@@ -219,7 +219,9 @@ def test_a_follower_warns_if_its_leader_lacks_the_first_token(tmp_path, leader_h
         cluster.heal()
         follower = cluster.add_node(*flag)
         assert (token("a") >= 1000) == leader_has_it
-        check = kapu("status", "--check", "--endpoints", leader.address, code=None)
+        # The advice needs the status of both nodes.
+        status = ["status", "--check", "--endpoints", leader.address]
+        check = poll(lambda: kapu(*status, code=None), lambda said: leader_has_it or "restart node 1" in said)
         assert ("restart node 1 with --first-token 1000" in check) != leader_has_it, check
         assert ("check failed: the partitions that are led by node 1" in check) != leader_has_it, check
         # Before it leads, the follower applies all earlier entries.

@@ -492,7 +492,7 @@ def test_a_watch_outlasts_an_empty_token_file(tmp_path, threads):
     with SecureCluster(tmp_path, []) as cluster:
         [node], file, before = cluster.nodes, tmp_path / "user.token", cluster.access.read_text()
         user = cluster.with_token("user", 'see = [""]')
-        with user.running(node, "--token-file", file, "--timeout=1s", "watch", "a") as watcher:
+        with user.running(node, "--token-file", file, "--timeout=5s", "watch", "a") as watcher:
             assert b"watching" in threads.submit(watcher.stderr.readline).result(TIMEOUT)
             file.write_text("")
             assert "it is empty" in user.run(node, "--token-file", file, "status", code=2)

@@ -3,6 +3,16 @@
 from nodes import LONG_MS, TIMEOUT, Cluster, free_address, poll, running
 from relay import Relay
 
+# On a busy machine, an attempt may take too long. The waiter says that, and then repeats its place.
+RETRY = b"trying again"
+
+
+def next_line(process, threads, *skipped):
+    return poll(
+        lambda: threads.submit(process.stderr.readline).result(TIMEOUT),
+        lambda line: not any(text in line for text in skipped),
+    )
+
 
 def test_a_waiter_refuses_another_cluster_and_connects_again_to_find_its_own(tmp_path, threads):
     """Symptoms: the waiter ran its command in the other cluster. With --cluster, it stayed with the wrong node."""
@@ -16,10 +26,10 @@ def test_a_waiter_refuses_another_cluster_and_connects_again_to_find_its_own(tmp
         second = threads.submit(node.post, "/v1/lock", **lock, owner="second", wait_ms=LONG_MS)
         poll(lambda: node.waiters("a"))
         with tunnel.listener, running("lock", "a", "--wait=forever", "--endpoints", address, "--", "true") as waiter:
-            assert b"number 2 in line" in threads.submit(waiter.stderr.readline).result(TIMEOUT)
+            assert b"number 2 in line" in next_line(waiter, threads, RETRY)
             node.post("/v1/unlock", resource="a", owner="first")
             assert second.result(TIMEOUT).ok
-            assert b"next in line" in threads.submit(waiter.stderr.readline).result(TIMEOUT)
+            assert b"next in line" in next_line(waiter, threads, RETRY, b"number 2 in line")
             tunnel.target = stranger.address
             node.kill()
             stranger.logs("refusing a call for another cluster")
