@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 use std::fs::File;
-use std::io::Read as _;
+use std::io::{ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 
 use crate::limits::SECURITY_FILE_BYTES_MAX;
@@ -54,6 +54,10 @@ pub fn read(path: &Path) -> Result<String, FileError> {
         Ok(_) => Err(FileError::new(
             path,
             format!("it has more than {SECURITY_FILE_BYTES_MAX} bytes"),
+        )),
+        Err(error) if error.kind() == ErrorKind::InvalidData => Err(FileError::new(
+            path,
+            "it is not a text in UTF-8. If it has the format DER, convert it to PEM",
         )),
         Err(error) => Err(FileError::new(path, format!("cannot read it: {error}"))),
     }

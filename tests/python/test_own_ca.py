@@ -1,6 +1,7 @@
 """Certificates of a company, made with openssl: intermediate CAs, their lists, and mistakes with them."""
 
 import shutil
+import ssl
 import subprocess
 import time
 import uuid
@@ -13,7 +14,7 @@ from secure import SecureCluster, User
 
 pytestmark = pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
 
-CA = "basicConstraints = critical, CA:TRUE"
+CA = "basicConstraints = critical, CA:TRUE\nsubjectKeyIdentifier = hash"
 NODE = "subjectAltName = DNS:node.kapu.internal, IP:127.0.0.1"
 CLIENT = "crlDistributionPoints = URI:http://old.test/list"
 DAY = 86_400
@@ -26,7 +27,7 @@ crlnumber = number
 new_certs_dir = .
 certificate = crt
 private_key = key
-rand_serial = yes
+serial = serial
 unique_subject = no
 default_md = sha256
 default_crl_days = 7
@@ -34,7 +35,6 @@ policy = names
 [names]
 commonName = supplied
 [plain]
-[with_key_id]
 authorityKeyIdentifier = keyid
 [moved]
 authorityKeyIdentifier = keyid
@@ -49,7 +49,7 @@ class Certificate:
         self.issuer = parent if isinstance(parent, Certificate) else None
         self.folder = (parent.folder.parent if self.issuer else parent) / uuid.uuid4().hex
         self.folder.mkdir()
-        files = {"config": CONFIG, "index": "", "number": "01", "extensions": extensions}
+        files = {"config": CONFIG, "index": "", "number": "01", "serial": "01", "extensions": extensions}
         for file, text in files.items():
             (self.folder / file).write_text(text)
         key = f"-newkey ec -pkeyopt ec_paramgen_curve:{curve} -nodes -keyout key"
@@ -142,18 +142,45 @@ def test_a_list_that_cannot_be_verified_is_refused(company):
     app.run(company.node, "try-lock", "a")
 
 
-def test_the_list_of_another_key_can_be_taken_back(company):
+def test_the_list_of_another_key_is_explained_and_undoes_no_revocation(company):
     """The node does not have the certificate of this CA, so it cannot verify the list before a client comes."""
-    app, new = company.user(Certificate(company.users, "app", CLIENT)), Certificate(company.root, "users")
-    old_list = company.users.list("with_key_id")
-    company.install({"ca.crl": old_list})
-    # With this list, nothing would stop the revoked certificates of the old key.
-    company.install({"ca.crl": new.list("moved")}, "is missing")
-    company.install({"ca.crl": new.list("with_key_id")})
-    assert company.refuses(app)
+    valid, revoked = (Certificate(company.users, "app", CLIENT) for _ in range(2))
+    old_list, other_key = company.users.list(), Certificate(company.root, "users")
+    revoked.revoke()
+    company.install({"ca.crl": company.users.list()})
+    *_, newest = (other_key.list() for _ in range(3))
+    company.install({"ca.crl": newest})
+    assert company.refuses(company.user(valid))
     company.node.logs("from another key")
-    company.install({"ca.crl": old_list})
-    assert not company.refuses(app)
+    company.install({"ca.crl": old_list}, "older than the one in use")
+    assert company.refuses(company.user(revoked))
+
+
+def test_the_list_of_another_key_is_valid_with_its_own_distribution_point(company):
+    other_key = Certificate(company.root, "servers")
+    own, app = Certificate(company.servers, "node", f"{NODE}\n{CLIENT}"), Certificate(other_key, "app", CLIENT)
+    app.revoke()
+    company.install({"tls.crt": own.chain, "tls.key": own.key, "ca.crl": other_key.list("moved")})
+    assert company.refuses(company.user(app))
+
+
+def test_a_root_is_not_revoked_by_a_client_with_the_same_serial(company):
+    """`openssl req -x509 -set_serial 1` and `openssl ca` do not know of each other."""
+    (company.root.folder / "index").write_text("")
+    (company.root.folder / "serial").write_text("01")
+    app = Certificate(company.root, "app", CLIENT)
+    app.revoke()
+    company.install({"ca.crl": company.root.list()})
+    assert company.refuses(company.user(app)) and not company.refuses(company.admin)
+
+
+def test_the_only_trusted_ca_can_be_revoked(company):
+    app, sibling = (company.user(Certificate(ca, "app", CLIENT)) for ca in (company.servers, company.users))
+    company.install({"ca.crt": company.servers.pem})
+    assert company.refuses(sibling) and not company.refuses(app)
+    company.servers.revoke()
+    company.install({"ca.crl": company.root.list()})
+    assert company.refuses(app)
 
 
 def test_a_revoked_intermediate_in_the_file_of_the_cas_is_not_trusted(company):
@@ -235,3 +262,14 @@ def test_common_mistakes_get_advice(company):
     company.install({"tls.crt": own.chain, "tls.key": own.key})
     (company.root.folder / "config").write_text(CONFIG.replace("crlnumber = number", ""))
     company.install({"ca.crl": company.root.openssl("ca -config config -gencrl")}, "needs `crlnumber`")
+
+
+def test_clients_get_advice(company):
+    app, node = Certificate(company.users, "app", CLIENT), company.node
+    user = company.user(app)
+    (user.folder / "tls.crt").write_text(app.pem)
+    assert "lacks an intermediate CA" in user.run(node, "status", code=77)
+    server = company.user(Certificate(company.users, "app", "extendedKeyUsage = serverAuth"))
+    assert "the usage clientAuth" in server.run(node, "status", code=77)
+    (user.folder / "ca.crl").write_bytes(ssl.PEM_cert_to_DER_cert(app.pem))
+    assert "convert it to PEM" in user.run(node, "status", code=2)

@@ -10,7 +10,9 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertRevocationListError, CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
+use rustls::{
+    AlertDescription, CertRevocationListError, CertificateError, ClientConfig, Error, RootCertStore, ServerConfig,
+};
 
 use super::revoked::Revoked;
 use super::{Files, Tls};
@@ -38,6 +40,8 @@ pub struct Trust {
     servers: Arc<WebPkiServerVerifier>,
     clients: Arc<dyn ClientCertVerifier>,
     revoked: Revoked,
+    /// Whether each CA is revoked. The verifiers still have them, because rustls needs at least one.
+    trusts_nobody: bool,
 }
 
 impl Trust {
@@ -48,7 +52,9 @@ impl Trust {
             None => Vec::new(),
         };
         let (revoked, mut roots) = (Revoked::new(&lists), RootCertStore::empty());
-        for root in revoked.valid_cas(cas) {
+        let valid_cas = revoked.valid_cas(&cas);
+        let trusts_nobody = valid_cas.is_empty();
+        for root in if trusts_nobody { cas } else { valid_cas } {
             roots.add(root).map_err(|error| files.error(Tls::CA, error))?;
         }
         // A CA without a list has revoked nothing.
@@ -66,6 +72,7 @@ impl Trust {
             servers: servers.build().map_err(bad_lists)?,
             clients: clients.build().map_err(bad_lists)?,
             revoked,
+            trusts_nobody,
         })
     }
 
@@ -86,9 +93,12 @@ impl Trust {
         self.check_lists(chain)
     }
 
-    /// The only check that the handshake of rustls lacks; see [`Revoked::contains`].
+    /// The checks that the handshake of rustls lacks; see [`Revoked`].
     pub fn check_lists(&self, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
-        match chain.first().is_some_and(|first| self.revoked.contains(first)) {
+        match chain
+            .first()
+            .is_some_and(|first| self.trusts_nobody || self.revoked.contains(first))
+        {
             true => Err(CertificateError::Revoked.into()),
             false => Ok(()),
         }
@@ -103,7 +113,9 @@ impl Trust {
     fn verify_node(&self, chain: &[CertificateDer<'_>], files: &Files) -> Result<(), FileError> {
         if !self.certificate(chain).is_some_and(|own| own.is_node()) {
             let name = self.node_name.to_str();
-            let reason = format!("a node needs a certificate with the DNS name {name}; `kapu certs node` creates one");
+            let reason = format!(
+                "a node needs a certificate with the DNS name {name} as a subjectAltName; `kapu certs node` creates one. --tls-node-name sets another name"
+            );
             return Err(files.error(Tls::CERTIFICATE, reason));
         }
         let verified = self.verify_server(chain).and_then(|()| self.verify_client(chain));
@@ -121,7 +133,6 @@ impl Trust {
 
 fn explain_lists(error: &VerifierBuilderError) -> String {
     match error {
-        VerifierBuilderError::NoRootAnchors => "it revokes each CA in ca.crt; add another CA there".to_owned(),
         VerifierBuilderError::InvalidCrl(CertRevocationListError::ParseError) => {
             "a list is damaged, or has version 1. For version 2, `openssl ca` needs `crlnumber` in its settings"
                 .to_owned()
@@ -148,7 +159,7 @@ pub fn explain(error: &Error) -> String {
             "the certificate lacks the node name as a DNS name; a wildcard or an IP address is not enough".to_owned()
         }
         Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }) => {
-            format!("{error}; for a load balancer in front of the nodes, give its DNS name as --tls-node-name")
+            format!("{error}; if the nodes or their load balancer have another DNS name, give it as --tls-node-name")
         }
         // The texts of rustls contain the current time, so each repetition would be logged as a new error.
         Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. }) => format!(
@@ -173,7 +184,12 @@ pub fn explain(error: &Error) -> String {
         }
         Error::InvalidCertificate(error) => error.to_string(),
         Error::AlertReceived(alert) if refuses_our_certificate(error) => {
-            format!("the other side refuses our certificate ({alert:?})")
+            let advice = match alert {
+                AlertDescription::UnknownCA => "; it does not trust our CA, or tls.crt lacks an intermediate CA",
+                AlertDescription::UnsupportedCertificate => "; check that tls.crt and its CAs allow the usage clientAuth",
+                _ => "",
+            };
+            format!("the other side refuses our certificate ({alert:?}){advice}")
         }
         Error::AlertReceived(alert) => format!("the other side has ended the handshake ({alert:?})"),
         Error::InvalidMessage(_) => "the other side does not use TLS; give --tls-dir to both sides".to_owned(),

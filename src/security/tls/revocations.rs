@@ -6,9 +6,8 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject as _;
 use x509_parser::asn1_rs::{Any, FromDer as _};
-use x509_parser::extensions::ParsedExtension;
+use x509_parser::extensions::{ParsedExtension, X509Extension};
 use x509_parser::num_bigint::BigUint;
-use x509_parser::revocation_list::CertificateRevocationList;
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
 use super::configs::SIGNATURES;
@@ -40,7 +39,10 @@ fn verify_signatures(files: &Files, provider: &CryptoProvider) -> Result<(), Str
         let has_signed = |ca: &Entry| {
             parse_x509_certificate(&ca.der).is_ok_and(|(_, ca)| list.verify_signature(ca.public_key()).is_ok())
         };
-        if issuers.has(&name) && !issuers.named(&name).any(has_signed) {
+        // A list with a distribution point may be only for the certificates of another key.
+        let mut extensions = list.extensions().iter().map(X509Extension::parsed_extension);
+        let is_limited = extensions.any(|one| matches!(one, ParsedExtension::IssuingDistributionPoint(_)));
+        if !is_limited && issuers.has(&name) && !issuers.named(&name).any(has_signed) {
             return Err(format!(
                 "the list of {name} is not signed by the CA with that name in ca.crt or tls.crt; {NEW_KEY_ADVICE}"
             ));
@@ -62,7 +64,7 @@ fn compare(new: &Files, old: &Files) -> Result<(), String> {
         if !may_be_trusted(issuer, &old_issuers, &new_issuers) {
             continue;
         }
-        let Some(new_list) = new_lists.get(issuer).filter(|list| list.can_replace(old_list)) else {
+        let Some(new_list) = new_lists.get(issuer).filter(|list| list.version >= old_list.version) else {
             let advice = match new_issuers.has(issuer) {
                 true => "",
                 false => ". If no certificate of that CA can be valid any more, restart this process",
@@ -108,45 +110,7 @@ fn is_kapu_ca(name: &str) -> bool {
 struct List {
     /// Its number and its time.
     version: (Option<BigUint>, i64),
-    /// The key that has signed it, if the list names that.
-    key_id: Option<Vec<u8>>,
-    /// Whether it has no distribution point, which would limit it to some certificates.
-    is_for_all_certificates: bool,
     serials: BTreeSet<BigUint>,
-}
-
-impl List {
-    fn new(list: &CertificateRevocationList<'_>) -> Self {
-        let (mut key_id, mut is_for_all_certificates) = (None, true);
-        for extension in list.extensions() {
-            match extension.parsed_extension() {
-                ParsedExtension::AuthorityKeyIdentifier(ca) => {
-                    key_id = ca.key_identifier.as_ref().map(|id| id.0.to_vec())
-                }
-                ParsedExtension::IssuingDistributionPoint(_) => is_for_all_certificates = false,
-                _ => {}
-            }
-        }
-        Self {
-            version: (list.crl_number().cloned(), list.last_update().timestamp()),
-            key_id,
-            is_for_all_certificates,
-            serials: list
-                .iter_revoked_certificates()
-                .map(|one| one.serial().clone())
-                .collect(),
-        }
-    }
-
-    /// Whether the certificates that the `old` list revokes stay invalid with this one.
-    fn can_replace(&self, old: &Self) -> bool {
-        match (&self.key_id, &old.key_id) {
-            // The lists of two keys have no order. If rustls uses this one for a certificate of the other key, it
-            // refuses that certificate.
-            (Some(key), Some(old_key)) if key != old_key => self.is_for_all_certificates,
-            _ => self.version >= old.version,
-        }
-    }
 }
 
 fn encoded_lists(files: &Files) -> impl Iterator<Item = CertificateRevocationListDer<'static>> {
@@ -158,8 +122,15 @@ fn lists(files: &Files) -> Result<BTreeMap<String, List>, String> {
     let mut lists = BTreeMap::new();
     for der in encoded_lists(files) {
         let (_, list) = parse_x509_crl(&der).map_err(|error| error.to_string())?;
-        let name = list.issuer();
-        if lists.insert(name.to_string(), List::new(&list)).is_some() {
+        let (name, version) = (
+            list.issuer(),
+            (list.crl_number().cloned(), list.last_update().timestamp()),
+        );
+        let serials = list
+            .iter_revoked_certificates()
+            .map(|one| one.serial().clone())
+            .collect();
+        if lists.insert(name.to_string(), List { version, serials }).is_some() {
             return Err(format!(
                 "it has two lists of {name}. If one key has signed both, keep only the newest one; {NEW_KEY_ADVICE}"
             ));

@@ -18,13 +18,15 @@ impl Revoked {
     pub fn contains(&self, der: &CertificateDer<'_>) -> bool {
         EndEntityCert::try_from(der).is_ok_and(|certificate| {
             let mut own = self.0.iter().filter(|list| list.issuer() == certificate.issuer());
-            own.any(|list| matches!(list.find_serial(certificate.serial()), Ok(Some(_))))
+            // A root may have the same serial as a certificate that it has issued.
+            certificate.subject() != certificate.issuer()
+                && own.any(|list| matches!(list.find_serial(certificate.serial()), Ok(Some(_))))
         })
     }
 
     /// Leaves out the revoked CAs, and those below them. rustls would trust each of them like a root.
-    pub fn valid_cas<'a>(&self, cas: Vec<CertificateDer<'a>>) -> Vec<CertificateDer<'a>> {
-        let (mut revoked, mut valid): (Vec<_>, Vec<_>) = cas.into_iter().partition(|ca| self.contains(ca));
+    pub fn valid_cas<'a>(&self, cas: &[CertificateDer<'a>]) -> Vec<CertificateDer<'a>> {
+        let (mut revoked, mut valid): (Vec<_>, Vec<_>) = cas.iter().cloned().partition(|ca| self.contains(ca));
         while let Some(below) = valid
             .iter()
             .position(|ca| is_issued(ca, &revoked) && !is_issued(ca, &valid))
