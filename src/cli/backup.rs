@@ -23,8 +23,8 @@ use crate::types::PartitionId;
 use crate::wire::backup::{BackupDecoder, BackupEncoder};
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
-/// The pause after no endpoint has replied.
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(250);
+/// The pause after no endpoint has replied, and the minimum time for the next attempt.
+const RETRY_AFTER: Duration = Duration::from_millis(250);
 /// How long a failed backup waits for the nodes that are not among its endpoints.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The names of temporary files begin with this.
@@ -216,14 +216,14 @@ async fn diagnose(partition: u32, Failure { exit, message }: Failure, client: &C
     )
 }
 
-/// The endpoints that are members of the cluster, with their status. Asks again until there is at least one.
+/// The endpoints that are members of the cluster, with their status. Retries until one replies, or until the timeout.
 async fn find_members(client: &Client) -> Result<Vec<(String, NodeStatus)>, Failure> {
     let deadline = SystemClock.now().saturating_add(client.timeout());
     let cluster = client.cluster().await?;
     let time_left = || deadline.saturating_sub(SystemClock.now());
     loop {
         let (mut members, mut why) = (Vec::new(), "the cluster is not founded yet".to_owned());
-        let administrator = client.administrator().with_timeout(time_left().max(ASK_AGAIN_AFTER));
+        let administrator = client.administrator().with_timeout(time_left().max(RETRY_AFTER));
         for (endpoint, status) in administrator.status().await {
             match status {
                 Ok(status) if status.map_revision == 0 || cluster.is_some_and(|id| id != status.cluster_id) => {}
@@ -237,10 +237,10 @@ async fn find_members(client: &Client) -> Result<Vec<(String, NodeStatus)>, Fail
         if !members.is_empty() {
             return Ok(members);
         }
-        if time_left() <= ASK_AGAIN_AFTER {
+        if time_left() <= RETRY_AFTER {
             return Err(Failure::new(Exit::Unavailable, why));
         }
-        SystemClock.sleep(ASK_AGAIN_AFTER).await;
+        SystemClock.sleep(RETRY_AFTER).await;
     }
 }
 

@@ -20,10 +20,6 @@ impl FileError {
         let (path, reason) = (path.to_owned(), reason.to_string());
         Self { path, reason }
     }
-
-    pub(super) fn is_about(&self, file_name: &str) -> bool {
-        self.path.ends_with(file_name)
-    }
 }
 
 /// Refuses an item of PEM that does not begin its line. The parser would silently skip it.
@@ -31,7 +27,7 @@ pub fn check_pem_lines(path: &Path, text: &str) -> Result<(), FileError> {
     if text.starts_with("\u{feff}-----BEGIN ") {
         return Err(FileError::new(
             path,
-            "it begins with a byte order mark; save it without that",
+            "it begins with a byte order mark; save it as UTF-8 without BOM",
         ));
     }
     let begins_late = |line: &str| line.rfind("-----BEGIN ").is_some_and(|at| at > 0);

@@ -81,7 +81,7 @@ impl Stream {
         let handshake = TlsConnector::from(Arc::new(config)).connect(configs.trust.node_name.clone(), socket);
         let stream = TlsStream::from(handshake.await.map_err(|error| failure.record(error))?);
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        if let Err(error) = configs.trust.check_lists(chain) {
+        if let Err(error) = configs.trust.check_not_revoked(chain) {
             return Err(failure.record(io::Error::other(error)));
         }
         // rustls also accepts a wildcard, and a company may have given one to many machines.
@@ -111,7 +111,7 @@ impl Stream {
             .await
             .map_err(|(error, socket)| (failure.record(error), socket))?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        if let Err(error) = tls.configs().trust.check_lists(chain) {
+        if let Err(error) = tls.configs().trust.check_not_revoked(chain) {
             return Err((failure.record(io::Error::other(error)), stream.into_inner().0));
         }
         Ok(Self::Tls(Box::new(Secured {

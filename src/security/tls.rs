@@ -5,12 +5,13 @@
 //! addresses.
 
 mod configs;
+mod explain;
 mod files;
 #[cfg(feature = "node")]
 mod issuers;
 #[cfg(feature = "node")]
-mod revocations;
-mod revoked;
+mod list_validation;
+mod revocation_lists;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -20,8 +21,8 @@ use std::time::Duration;
 
 use super::FileError;
 use crate::clock::{Clock as _, SystemClock};
-use configs::{Configs, Role};
-pub(super) use configs::{explain, refuses_our_certificate};
+use configs::{Configs, Refusal, Role};
+pub(super) use explain::{explain, refuses_our_certificate};
 use files::Files;
 
 /// The DNS name in the certificates of all nodes, unless another one is set.
@@ -93,8 +94,8 @@ impl Tls {
     fn load_as(role: Role, folder: &Path, node_name: &str) -> Result<Self, FileError> {
         let configs = Configs::new(Files::read(folder)?, role, node_name)?;
         #[cfg(feature = "node")]
-        revocations::check(&configs, &configs.files)?;
-        if let Some(error) = configs.refusal {
+        list_validation::validate(&configs, &configs.files)?;
+        if let Some(Refusal::Certificate(error) | Refusal::List(error)) = configs.refusal {
             return Err(error);
         }
         Ok(Self(Arc::new(Shared {
@@ -130,13 +131,13 @@ impl Tls {
         }
         let configs = Configs::new(files, shared.role, &shared.node_name)?;
         #[cfg(feature = "node")]
-        revocations::check(&configs, &old.files)?;
-        // A node whose own certificate is revoked or has expired must still refuse revoked clients and peers.
+        list_validation::validate(&configs, &old.files)?;
         let only_revokes = configs.files.pair == old.files.pair && configs.files.ca == old.files.ca;
-        if let Some(error) = configs.refusal.clone()
-            && (!only_revokes || error.is_about(Self::REVOKED))
-        {
-            return Err(error);
+        match &configs.refusal {
+            // A node whose own certificate is revoked or has expired must still refuse revoked clients and peers.
+            Some(Refusal::Certificate(_)) if only_revokes => {}
+            Some(Refusal::Certificate(error) | Refusal::List(error)) => return Err(error.clone()),
+            None => {}
         }
         *shared.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(configs);
         shared.revision.fetch_add(1, Ordering::Release);
@@ -154,14 +155,14 @@ impl Tls {
     #[cfg(feature = "node")]
     #[must_use]
     pub fn expires_at(&self) -> Option<i64> {
-        self.configs().chain.first()?.expires_at()
+        self.configs().by_expiry.first()?.expires_at()
     }
 
     /// A text for users if the own certificate or one of its CAs ends soon. `now` counts from the Unix epoch.
     #[cfg(feature = "node")]
     #[must_use]
     pub fn expiry_warning(&self, now: Duration) -> Option<String> {
-        self.configs().chain.iter().find_map(|one| one.expiry_warning(now))
+        self.configs().by_expiry.iter().find_map(|one| one.expiry_warning(now))
     }
 
     /// Whether the certificate of this node was invalid at the last change of the files, and still is.

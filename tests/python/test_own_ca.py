@@ -214,7 +214,7 @@ def test_the_lists_of_a_root_and_its_intermediate_go_with_that_root(company):
     company.install({"ca.crt": root.pem, "ca.crl": root.list(), "tls.crt": own.chain, "tls.key": own.key})
 
 
-def test_a_list_counts_also_if_it_names_another_place_than_the_certificate(company):
+def test_a_list_counts_also_if_it_names_another_distribution_point_than_the_certificate(company):
     """Symptom: after the CA had moved its list to another server, a revoked client was valid again."""
     revoked, valid = (Certificate(company.users, "app", CLIENT) for _ in range(2))
     revoked.revoke()
@@ -251,7 +251,7 @@ def test_common_mistakes_get_advice(company):
     outside, of_odd_ca = Certificate(limited, "node", NODE), Certificate(company.root, "odd", curve="P-521")
     oddly_signed = Certificate(of_odd_ca, "node", NODE)
     for chain, key, advice in [
-        (own.pem, own.key, "append that one to tls.crt"),
+        (own.pem, own.key, "append that CA to the tls.crt"),
         (company.servers.pem + own.pem, own.key, "the first certificate in tls.crt"),
         (odd.chain, odd.key, "tls.key: its type is not supported"),
         (oddly_signed.chain, oddly_signed.key, "an unsupported signature"),

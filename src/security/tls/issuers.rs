@@ -1,4 +1,6 @@
 //! The certificates in `tls.crt` and `ca.crt`, and which of them has issued which.
+//!
+//! This needs the parser of the feature `node`. Other programs have only [`super::revocation_lists`].
 
 use std::iter::successors;
 
@@ -9,22 +11,22 @@ use x509_parser::parse_x509_certificate;
 use super::Files;
 
 /// One certificate in the files.
-pub struct Entry {
+pub struct NamedCertificate {
     pub der: CertificateDer<'static>,
     pub subject: String,
     pub issuer: String,
     expires_at: i64,
 }
 
-/// The own certificate first, if there is one.
-pub struct Issuers(Vec<Entry>);
+/// All certificates in both files, also the own one.
+pub struct Issuers(Vec<NamedCertificate>);
 
 impl Issuers {
     pub fn new(files: &Files) -> Self {
         let texts = files.pair.iter().flatten().map(|(chain, _)| chain).chain([&files.ca]);
         let entry = |der: CertificateDer<'static>| {
             let (_, parsed) = parse_x509_certificate(&der).ok()?;
-            Some(Entry {
+            Some(NamedCertificate {
                 subject: parsed.subject().to_string(),
                 issuer: parsed.issuer().to_string(),
                 expires_at: parsed.validity().not_after.timestamp(),
@@ -35,11 +37,11 @@ impl Issuers {
         Self(ders.flatten().filter_map(entry).collect())
     }
 
-    pub fn all(&self) -> &[Entry] {
+    pub fn all(&self) -> &[NamedCertificate] {
         &self.0
     }
 
-    pub fn named(&self, name: &str) -> impl Iterator<Item = &Entry> {
+    pub fn named(&self, name: &str) -> impl Iterator<Item = &NamedCertificate> {
         self.0.iter().filter(move |entry| entry.subject == name)
     }
 
@@ -48,9 +50,10 @@ impl Issuers {
     }
 
     /// The certificate with this name, its issuer, and so on. Of those with one name, this takes the last to expire.
-    pub fn up_from(&self, name: &str) -> impl Iterator<Item = &Entry> {
+    pub fn path_to_root(&self, name: &str) -> impl Iterator<Item = &NamedCertificate> {
         let find = |name: &str| self.named(name).max_by_key(|entry| entry.expires_at);
-        // A root has issued itself, and two CAs may have issued each other.
-        successors(find(name), move |entry| find(&entry.issuer)).take(self.0.len())
+        let above = move |entry: &&NamedCertificate| find(&entry.issuer).filter(|_| entry.issuer != entry.subject);
+        // Two CAs may have issued each other.
+        successors(find(name), above).take(self.0.len())
     }
 }

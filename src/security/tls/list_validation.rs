@@ -10,18 +10,16 @@ use x509_parser::extensions::{ParsedExtension, X509Extension};
 use x509_parser::num_bigint::BigUint;
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
-use super::configs::SIGNATURES;
-use super::issuers::{Entry, Issuers};
+use super::explain::{NEW_KEY_ADVICE, SIGNATURE_ADVICE};
+use super::issuers::{Issuers, NamedCertificate};
 use super::{Configs, Files, Tls};
 use crate::security::FileError;
 
-const NEW_KEY_ADVICE: &str = "a CA with a new key needs a new name";
-
 /// Checks the lists in `new`, and that they continue those in the `old` files.
-pub fn check(new: &Configs, old: &Files) -> Result<(), FileError> {
-    let signatures = verify_signatures(&new.files, new.client.crypto_provider());
-    let checked = compare(&new.files, old).and(signatures);
-    checked.map_err(|reason| new.files.error(Tls::REVOKED, reason))
+pub fn validate(new: &Configs, old: &Files) -> Result<(), FileError> {
+    check_no_rollback(&new.files, old)
+        .and_then(|()| verify_signatures(&new.files, new.client.crypto_provider()))
+        .map_err(|reason| new.files.error(Tls::REVOKED, reason))
 }
 
 /// rustls verifies a list only in a handshake. If that fails, it refuses all certificates of that CA.
@@ -34,15 +32,17 @@ fn verify_signatures(files: &Files, provider: &CryptoProvider) -> Result<(), Str
             .iter()
             .any(|known| Some(&*known.signature_alg_id()) == algorithm)
         {
-            return Err(format!("the list of {name} has an unsupported signature; {SIGNATURES}"));
+            return Err(format!(
+                "the list of {name} has an unsupported signature; {SIGNATURE_ADVICE}"
+            ));
         }
-        let has_signed = |ca: &Entry| {
+        let has_signed = |ca: &NamedCertificate| {
             parse_x509_certificate(&ca.der).is_ok_and(|(_, ca)| list.verify_signature(ca.public_key()).is_ok())
         };
         // A list with a distribution point may be only for the certificates of another key.
         let mut extensions = list.extensions().iter().map(X509Extension::parsed_extension);
-        let is_limited = extensions.any(|one| matches!(one, ParsedExtension::IssuingDistributionPoint(_)));
-        if !is_limited && issuers.has(&name) && !issuers.named(&name).any(has_signed) {
+        let has_distribution_point = extensions.any(|one| matches!(one, ParsedExtension::IssuingDistributionPoint(_)));
+        if !has_distribution_point && issuers.has(&name) && !issuers.named(&name).any(has_signed) {
             return Err(format!(
                 "the list of {name} is not signed by the CA with that name in ca.crt or tls.crt; {NEW_KEY_ADVICE}"
             ));
@@ -58,7 +58,7 @@ fn signature_algorithm(list: &[u8]) -> Option<&[u8]> {
     Some(Any::from_der(after_content).ok()?.1.data)
 }
 
-fn compare(new: &Files, old: &Files) -> Result<(), String> {
+fn check_no_rollback(new: &Files, old: &Files) -> Result<(), String> {
     let (old_issuers, new_issuers, new_lists) = (Issuers::new(old), Issuers::new(new), lists(new)?);
     for (issuer, old_list) in &lists(old)? {
         if !may_be_trusted(issuer, &old_issuers, &new_issuers) {
@@ -67,7 +67,9 @@ fn compare(new: &Files, old: &Files) -> Result<(), String> {
         let Some(new_list) = new_lists.get(issuer).filter(|list| list.version >= old_list.version) else {
             let advice = match new_issuers.has(issuer) {
                 true => "",
-                false => ". If no certificate of that CA can be valid any more, restart this process",
+                false => {
+                    ". If all certificates of that CA have expired, or its root is no longer trusted, restart this process to drop the list"
+                }
             };
             return Err(format!(
                 "the list of {issuer} is missing, or older than the one in use; the file needs the newest list of each CA{advice}"
@@ -87,7 +89,7 @@ fn compare(new: &Files, old: &Files) -> Result<(), String> {
 /// Whether the `new` files may accept certificates of this CA. A client can bring an intermediate CA with it.
 fn may_be_trusted(name: &str, old: &Issuers, new: &Issuers) -> bool {
     match old.has(name) {
-        true => new.has(name) || old.up_from(name).any(|ca| new.has(&ca.issuer)),
+        true => new.has(name) || old.path_to_root(name).any(|ca| new.has(&ca.issuer)),
         // `kapu certs` creates no intermediate CA.
         false => new.has(name) || !is_kapu_ca(name),
     }
