@@ -164,6 +164,27 @@ def test_the_list_of_another_key_is_valid_with_its_own_distribution_point(compan
     assert company.refuses(company.user(app))
 
 
+def test_the_list_of_another_key_does_not_replace_that_of_a_known_ca(company):
+    app, other_key = Certificate(company.servers, "app", CLIENT), Certificate(company.root, "servers")
+    app.revoke()
+    company.install({"ca.crl": company.servers.list()})
+    *_, newest = (other_key.list("moved") for _ in range(2))
+    company.install({"ca.crl": newest}, "is not signed by")
+    assert company.refuses(company.user(app))
+
+
+def test_the_list_of_a_root_that_is_not_trusted_still_revokes_a_ca(company):
+    """rustls does not use this list, so its signature does not matter."""
+    app = company.user(Certificate(company.users, "app", CLIENT))
+    cas = company.servers.pem + company.users.pem
+    company.users.revoke()
+    company.install({"ca.crt": cas + company.root.pem, "ca.crl": company.root.list()})
+    company.install({"ca.crt": cas, "ca.crl": company.servers.list()}, "CN=root is missing")
+    assert company.refuses(app)
+    company.install({"ca.crl": company.root.list(digest="sha512")})
+    assert company.refuses(app)
+
+
 def test_a_root_is_not_revoked_by_a_client_with_the_same_serial(company):
     """`openssl req -x509 -set_serial 1` and `openssl ca` do not know of each other."""
     (company.root.folder / "index").write_text("")

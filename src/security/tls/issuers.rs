@@ -16,6 +16,8 @@ pub struct NamedCertificate {
     pub subject: String,
     pub issuer: String,
     expires_at: i64,
+    /// Whether it is in `ca.crt`.
+    is_trusted: bool,
 }
 
 /// All certificates in both files, also the own one.
@@ -23,18 +25,8 @@ pub struct Issuers(Vec<NamedCertificate>);
 
 impl Issuers {
     pub fn new(files: &Files) -> Self {
-        let texts = files.pair.iter().flatten().map(|(chain, _)| chain).chain([&files.ca]);
-        let entry = |der: CertificateDer<'static>| {
-            let (_, parsed) = parse_x509_certificate(&der).ok()?;
-            Some(NamedCertificate {
-                subject: parsed.subject().to_string(),
-                issuer: parsed.issuer().to_string(),
-                expires_at: parsed.validity().not_after.timestamp(),
-                der,
-            })
-        };
-        let ders = texts.flat_map(|text| CertificateDer::pem_slice_iter(text.as_bytes()));
-        Self(ders.flatten().filter_map(entry).collect())
+        let own = files.pair.iter().flatten().flat_map(|(chain, _)| parse(chain, false));
+        Self(own.chain(parse(&files.ca, true)).collect())
     }
 
     pub fn all(&self) -> &[NamedCertificate] {
@@ -49,6 +41,12 @@ impl Issuers {
         self.named(name).next().is_some()
     }
 
+    /// Whether this CA has issued one in `ca.crt`, and is not in that file itself.
+    pub fn is_above_trusted(&self, name: &str) -> bool {
+        let trusted = || self.0.iter().filter(|entry| entry.is_trusted);
+        trusted().any(|ca| ca.issuer == name) && trusted().all(|ca| ca.subject != name)
+    }
+
     /// The certificate with this name, its issuer, and so on. Of those with one name, this takes the last to expire.
     pub fn path_to_root(&self, name: &str) -> impl Iterator<Item = &NamedCertificate> {
         let find = |name: &str| self.named(name).max_by_key(|entry| entry.expires_at);
@@ -56,4 +54,19 @@ impl Issuers {
         // Two CAs may have issued each other.
         successors(find(name), above).take(self.0.len())
     }
+}
+
+fn parse(text: &str, is_trusted: bool) -> impl Iterator<Item = NamedCertificate> {
+    CertificateDer::pem_slice_iter(text.as_bytes())
+        .flatten()
+        .filter_map(move |der| {
+            let (_, parsed) = parse_x509_certificate(&der).ok()?;
+            Some(NamedCertificate {
+                subject: parsed.subject().to_string(),
+                issuer: parsed.issuer().to_string(),
+                expires_at: parsed.validity().not_after.timestamp(),
+                is_trusted,
+                der,
+            })
+        })
 }

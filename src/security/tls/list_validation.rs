@@ -18,16 +18,20 @@ use crate::security::FileError;
 /// Checks the lists in `new`, and that they continue those in the `old` files.
 pub fn validate(new: &Configs, old: &Files) -> Result<(), FileError> {
     check_no_rollback(&new.files, old)
-        .and_then(|()| verify_signatures(&new.files, new.client.crypto_provider()))
+        .and_then(|()| verify_signatures(&new.files, old, new.client.crypto_provider()))
         .map_err(|reason| new.files.error(Tls::REVOKED, reason))
 }
 
 /// rustls verifies a list only in a handshake. If that fails, it refuses all certificates of that CA.
-fn verify_signatures(files: &Files, provider: &CryptoProvider) -> Result<(), String> {
-    let (issuers, algorithms) = (Issuers::new(files), provider.signature_verification_algorithms.all);
-    for der in encoded_lists(files) {
+fn verify_signatures(new: &Files, old: &Files, provider: &CryptoProvider) -> Result<(), String> {
+    let (issuers, algorithms) = (Issuers::new(new), provider.signature_verification_algorithms.all);
+    for der in encoded_lists(new) {
         let (_, list) = parse_x509_crl(&der).map_err(|error| error.to_string())?;
         let (name, algorithm) = (list.issuer().to_string(), signature_algorithm(&der));
+        // rustls does not use such a list.
+        if issuers.is_above_trusted(&name) {
+            continue;
+        }
         if !algorithms
             .iter()
             .any(|known| Some(&*known.signature_alg_id()) == algorithm)
@@ -36,19 +40,26 @@ fn verify_signatures(files: &Files, provider: &CryptoProvider) -> Result<(), Str
                 "the list of {name} has an unsupported signature; {SIGNATURE_ADVICE}"
             ));
         }
-        let has_signed = |ca: &NamedCertificate| {
-            parse_x509_certificate(&ca.der).is_ok_and(|(_, ca)| list.verify_signature(ca.public_key()).is_ok())
-        };
-        // A list with a distribution point may be only for the certificates of another key.
+        let is_of_known_ca = |list: &[u8]| issuers.named(&name).any(|ca| has_signed(ca, list));
+        if !issuers.has(&name) || is_of_known_ca(&der) {
+            continue;
+        }
+        // A list with a distribution point may be only for the certificates of another key. But it must not replace
+        // the list of the known key.
         let mut extensions = list.extensions().iter().map(X509Extension::parsed_extension);
         let has_distribution_point = extensions.any(|one| matches!(one, ParsedExtension::IssuingDistributionPoint(_)));
-        if !has_distribution_point && issuers.has(&name) && !issuers.named(&name).any(has_signed) {
+        if !has_distribution_point || encoded_lists(old).any(|old| is_of_known_ca(&old)) {
             return Err(format!(
                 "the list of {name} is not signed by the CA with that name in ca.crt or tls.crt; {NEW_KEY_ADVICE}"
             ));
         }
     }
     Ok(())
+}
+
+fn has_signed(ca: &NamedCertificate, list: &[u8]) -> bool {
+    let parsed = parse_x509_certificate(&ca.der).ok().zip(parse_x509_crl(list).ok());
+    parsed.is_some_and(|((_, ca), (_, list))| list.verify_signature(ca.public_key()).is_ok())
 }
 
 /// The bytes that rustls compares. A list is a sequence of its content, this algorithm, and the signature.
@@ -61,7 +72,7 @@ fn signature_algorithm(list: &[u8]) -> Option<&[u8]> {
 fn check_no_rollback(new: &Files, old: &Files) -> Result<(), String> {
     let (old_issuers, new_issuers, new_lists) = (Issuers::new(old), Issuers::new(new), lists(new)?);
     for (issuer, old_list) in &lists(old)? {
-        if !may_be_trusted(issuer, &old_issuers, &new_issuers) {
+        if !may_be_trusted(issuer, &old_issuers, &new_issuers) && !new_issuers.is_above_trusted(issuer) {
             continue;
         }
         let Some(new_list) = new_lists.get(issuer).filter(|list| list.version >= old_list.version) else {
