@@ -42,7 +42,7 @@ pub fn explain(error: &Error) -> String {
             "the certificate lacks the node name as a DNS name; a wildcard or an IP address is not enough".to_owned()
         }
         Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }) => {
-            format!("{error}; if the nodes or their load balancer have another DNS name, give it as --tls-node-name")
+            format!("{error}; if the node or a load balancer has another name, give its DNS name as --tls-node-name")
         }
         // The texts of rustls contain the current time, so each repetition would be logged as a new error.
         Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. }) => format!(
