@@ -73,7 +73,7 @@ class SecureCluster(Cluster):
         for node in self.nodes:
             node.reload()
         # With --open-probes, /livez would also answer a stranger.
-        poll(lambda: all(node.send_once("GET", "/v1/status", **user.options).status_code != 401 for node in self.nodes))
+        poll(lambda: all(node.send_once("GET", "/v1/status", **user.options).ok for node in self.nodes))
         return user
 
     def audit(self, node):

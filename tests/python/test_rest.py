@@ -115,7 +115,8 @@ def test_the_examples_wait_out_a_pause_at_one_node(follower, name):
     def post(url, **options):
         urls.append(url)
         if len(urls) > 2:
-            return follower.send("POST", url.removeprefix(follower.url), json=options["json"])
+            del options["timeout"]  # `send` has its own, for a busy machine.
+            return follower.send("POST", url.removeprefix(follower.url), **options)
         return types.SimpleNamespace(status_code=503, text='{"type":"urn:kapu:paused"}')
 
     example["requests"] = types.SimpleNamespace(post=post, RequestException=requests.RequestException)
