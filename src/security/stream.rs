@@ -76,21 +76,9 @@ impl Stream {
         // Read the revision first, so that a concurrent reload causes another check.
         let verified = tls.revision();
         let configs = tls.configs();
-        let mut config = configs.client.clone();
-        config.alpn_protocols = vec![protocol.into()];
-        let handshake = TlsConnector::from(Arc::new(config)).connect(configs.trust.node_name.clone(), socket);
-        let stream = TlsStream::from(handshake.await.map_err(|error| failure.record(error))?);
-        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        if let Err(error) = configs.trust.check_not_revoked(chain) {
-            return Err(failure.record(io::Error::other(error)));
-        }
-        // rustls also accepts a wildcard, and a company may have given one to many machines.
-        let server = configs.trust.certificate(chain);
-        if tls.connects_to_nodes() && !server.is_some_and(|server| server.is_node()) {
-            return Err(failure.record(io::Error::other(rustls::Error::from(
-                rustls::CertificateError::NotValidForName,
-            ))));
-        }
+        let connector = TlsConnector::from(Arc::new(configs.client(protocol)));
+        let handshake = connector.connect(configs.trust.node_name.clone(), socket);
+        let stream = handshake.await.map_err(|error| failure.record(error))?.into();
         Ok(Self::Tls(Box::new(Secured {
             stream,
             tls,
@@ -103,17 +91,17 @@ impl Stream {
     #[cfg(feature = "node")]
     pub async fn accept(socket: TcpStream, tls: Tls) -> Result<Self, (io::Error, TcpStream)> {
         let (verified, failure) = (tls.revision(), TlsFailure::default());
-        let Some(config) = tls.configs().server.clone() else {
+        let Some((config, verifier)) = tls.configs().server() else {
             return Err((io::Error::other("this node has no certificate"), socket));
         };
-        let handshake = tokio_rustls::TlsAcceptor::from(config).accept(socket).into_fallible();
-        let stream = handshake
-            .await
-            .map_err(|(error, socket)| (failure.record(error), socket))?;
-        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        if let Err(error) = tls.configs().trust.check_not_revoked(chain) {
-            return Err((failure.record(io::Error::other(error)), stream.into_inner().0));
-        }
+        let handshake = tokio_rustls::TlsAcceptor::from(Arc::new(config)).accept(socket);
+        let stream = handshake.into_fallible().await.map_err(|(error, socket)| {
+            let error = failure.record(error);
+            match verifier.refused_client() {
+                Some(client) => (io::Error::new(error.kind(), format!("{error} ({client})")), socket),
+                None => (error, socket),
+            }
+        })?;
         Ok(Self::Tls(Box::new(Secured {
             stream: stream.into(),
             tls,

@@ -5,6 +5,8 @@
 //! addresses.
 
 mod configs;
+#[cfg(feature = "node")]
+mod contents;
 mod explain;
 mod files;
 #[cfg(feature = "node")]
@@ -12,6 +14,8 @@ mod issuers;
 #[cfg(feature = "node")]
 mod list_validation;
 mod revocation_lists;
+mod trust;
+mod verifier;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -21,9 +25,10 @@ use std::time::Duration;
 
 use super::FileError;
 use crate::clock::{Clock as _, SystemClock};
-use configs::{Configs, Refusal, Role};
+use configs::{Configs, Role};
 pub(super) use explain::{explain, refuses_our_certificate};
 use files::Files;
+use trust::Refusal;
 
 /// The DNS name in the certificates of all nodes, unless another one is set.
 pub const NODE_NAME_DEFAULT: &str = "node.kapu.internal";
@@ -86,15 +91,10 @@ impl Tls {
         Self::load_as(Role::RegistryClient, folder, host)
     }
 
-    /// Whether the servers must be nodes.
-    pub(super) fn connects_to_nodes(&self) -> bool {
-        matches!(self.0.role, Role::Client | Role::Node)
-    }
-
     fn load_as(role: Role, folder: &Path, node_name: &str) -> Result<Self, FileError> {
         let configs = Configs::new(Files::read(folder)?, role, node_name)?;
         #[cfg(feature = "node")]
-        list_validation::validate(&configs, &configs.files)?;
+        list_validation::validate(&configs, &configs)?;
         if let Some(Refusal::Certificate(error) | Refusal::List(error)) = configs.refusal {
             return Err(error);
         }
@@ -131,7 +131,7 @@ impl Tls {
         }
         let configs = Configs::new(files, shared.role, &shared.node_name)?;
         #[cfg(feature = "node")]
-        list_validation::validate(&configs, &old.files)?;
+        list_validation::validate(&configs, &old)?;
         let only_revokes = configs.files.pair == old.files.pair && configs.files.ca == old.files.ca;
         match &configs.refusal {
             // A node whose own certificate is revoked or has expired must still refuse revoked clients and peers.
@@ -155,14 +155,18 @@ impl Tls {
     #[cfg(feature = "node")]
     #[must_use]
     pub fn expires_at(&self) -> Option<i64> {
-        self.configs().by_expiry.first()?.expires_at()
+        self.configs().contents.by_expiry.first()?.expires_at()
     }
 
     /// A text for users if the own certificate or one of its CAs ends soon. `now` counts from the Unix epoch.
     #[cfg(feature = "node")]
     #[must_use]
     pub fn expiry_warning(&self, now: Duration) -> Option<String> {
-        self.configs().by_expiry.iter().find_map(|one| one.expiry_warning(now))
+        self.configs()
+            .contents
+            .by_expiry
+            .iter()
+            .find_map(|one| one.expiry_warning(now))
     }
 
     /// Whether the certificate of this node was invalid at the last change of the files, and still is.
@@ -175,7 +179,16 @@ impl Tls {
     #[cfg(feature = "node")]
     #[must_use]
     pub fn ca_without_list(&self) -> Option<String> {
-        self.configs().ca_without_list.clone()
+        self.configs().contents.ca_without_list().cloned()
+    }
+
+    /// The names of the CAs whose lists are past their `nextUpdate`. These lists stay in use. `now` counts from the
+    /// Unix epoch.
+    #[cfg(feature = "node")]
+    #[must_use]
+    pub fn cas_with_outdated_list(&self, now: Duration) -> Vec<String> {
+        let (configs, now) = (self.configs(), now.as_secs().cast_signed());
+        configs.contents.cas_with_outdated_list(now).cloned().collect()
     }
 
     /// A client has no task that reloads its files, so it does that before it connects.

@@ -242,12 +242,30 @@ def test_a_list_counts_also_if_it_names_another_distribution_point_than_the_cert
     company.install({"ca.crl": company.users.list("moved")})
     assert company.refuses(company.user(revoked)) and not company.refuses(company.user(valid))
     company.node.logs("the certificate is revoked")
+    assert "CertificateRevoked" in company.user(revoked).run(company.node, "status", code=77)
 
     own = Certificate(company.servers, "node", f"{NODE}\n{CLIENT}")
     company.install({"tls.crt": own.chain, "tls.key": own.key})
     own.revoke()
     (company.admin.folder / "ca.crl").write_text(company.servers.list("moved"))
     assert "the certificate is revoked" in company.admin.run(company.node, "status", code=77)
+
+
+def test_the_log_names_a_refused_certificate(company):
+    """Symptom: behind a load balancer, the log did not show which client had an expired certificate."""
+    (company.users.folder / "serial").write_text("C0FFEE")
+    assert company.refuses(company.user(Certificate(company.users, "app", CLIENT, days=(-2, -1))))
+    company.node.logs('it has the name "app" and the serial C0FFEE')
+
+
+def test_an_outdated_list_is_reported_and_stays_in_use(company):
+    """Symptom: the job that fetched the lists had stopped, and nothing showed it."""
+    app = Certificate(company.users, "app", CLIENT)
+    app.revoke()
+    outdated = company.users.openssl("ca -config config -gencrl -crlexts plain -crlsec 1")
+    company.install({"ca.crl": company.root.list() + outdated})
+    company.node.logs("the list of CN=users is past its nextUpdate")
+    assert company.refuses(company.user(app))
 
 
 def test_the_end_of_the_root_is_reported(tmp_path):

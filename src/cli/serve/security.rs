@@ -109,9 +109,10 @@ struct Reloader {
     /// The text of the access file at the last read, and the text that is in use.
     read: String,
     applied: Option<String>,
-    /// The last warnings about the end of the certificate, a missing revocation list, and the audit log.
+    /// The last warnings about the end of the certificate, missing or outdated revocation lists, and the audit log.
     expiry_warning: Option<String>,
     list_warning: Option<String>,
+    outdated_warning: Option<String>,
     audit_warning: Option<String>,
 }
 
@@ -159,6 +160,8 @@ impl Reloader {
             format!("it lacks the list of {ca}, so it accepts revoked certificates; add the newest list of that CA to its ca.crl")
         });
         warn_once(missing_list, &mut self.list_warning);
+        // This does not fail `kapu status --check`, because the last list of a replaced CA must stay in the file.
+        warn_once(self.tls.as_ref().and_then(outdated_lists), &mut self.outdated_warning);
         let is_refused = self.tls.as_ref().is_some_and(Tls::is_refused);
         for (topic, applies, text) in [
             (
@@ -190,6 +193,16 @@ impl Reloader {
             .findings
             .send_modify(|findings| findings.security_hash = hash);
     }
+}
+
+fn outdated_lists(tls: &Tls) -> Option<String> {
+    let cas = tls.cas_with_outdated_list(SystemClock.wall()).join(" and of ");
+    (!cas.is_empty()).then(|| {
+        format!(
+            "the list of {cas} is past its nextUpdate, so this node may miss revocations. Put the newest list in ca.crl, \
+             unless that CA is replaced"
+        )
+    })
 }
 
 fn warn_once(warning: Option<String>, last: &mut Option<String>) {

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use rustls::pki_types::UnixTime;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::VerifierBuilderError;
 use rustls::{AlertDescription, CertRevocationListError, CertificateError, Error};
 
@@ -103,6 +103,40 @@ pub const fn refuses_our_certificate(error: &Error) -> bool {
     )
 }
 
+/// The common name and the serial of a certificate, for the log. Anybody may have made it, so this uses only the parser
+/// of rustls, and escapes and limits the text.
+pub fn describe_unverified(der: &CertificateDer<'_>) -> String {
+    /// The limit of RFC 5280.
+    const SERIAL_BYTES_MAX: usize = 20;
+    let Ok(certificate) = webpki::EndEntityCert::try_from(der) else {
+        return "it cannot be read".to_owned();
+    };
+    // As `openssl x509 -serial` prints it: without the zero that keeps the number positive.
+    let serial = certificate.serial();
+    let serial = serial
+        .strip_prefix(&[0])
+        .filter(|rest| !rest.is_empty())
+        .unwrap_or(serial);
+    let digits: Vec<_> = serial
+        .iter()
+        .take(SERIAL_BYTES_MAX)
+        .map(|byte| format!("{byte:02X}"))
+        .collect();
+    let name = String::from_utf8_lossy(common_name(certificate.subject()).unwrap_or_default());
+    format!("it has the name {name:?} and the serial {}", digits.concat())
+}
+
+/// The first common name in an encoded subject, if it is shorter than 128 bytes.
+fn common_name(subject: &[u8]) -> Option<&[u8]> {
+    /// The object identifier 2.5.4.3, with its tag and its length.
+    const ID: &[u8] = &[6, 3, 0x55, 4, 3];
+    let start = subject.windows(ID.len()).position(|bytes| bytes == ID)? + ID.len();
+    match subject.get(start..)? {
+        [_tag, length @ ..128, text @ ..] => text.get(..usize::from(*length)),
+        _ => None,
+    }
+}
+
 fn date_of(time: UnixTime) -> impl Display {
     date(time.as_secs().saturating_mul(1000))
 }
@@ -130,6 +164,14 @@ mod tests {
         assert!(early.contains("before 9999-12-31T23:59:59Z"), "{early}");
         assert!(late.contains("expired at 1970-01-01T00:01:00Z"), "{late}");
         assert_eq!(texts(at(101)), [early, late]);
+    }
+
+    #[test]
+    fn a_common_name_is_read_only_if_it_is_complete_and_short() {
+        let subject = b"\x31\x0a\x30\x08\x06\x03\x55\x04\x03\x0c\x03app";
+        assert_eq!(common_name(subject), Some(&b"app"[..]));
+        assert!((0..subject.len()).all(|end| common_name(&subject[..end]).is_none()));
+        assert_eq!(common_name(&[&subject[..10], &[0x81; 200]].concat()), None);
     }
 
     /// Symptom: the default of `openssl req -x509` was refused with "Other(OtherError(CaUsedAsEndEntity))".

@@ -1,6 +1,4 @@
 //! The certificates in `tls.crt` and `ca.crt`, and which of them has issued which.
-//!
-//! This needs the parser of the feature `node`. Other programs have only [`super::revocation_lists`].
 
 use std::iter::successors;
 
