@@ -103,11 +103,12 @@ fn parse(text: &str) -> Result<Known, String> {
     }
     // The whole error would quote the line, which may be a secret.
     let describe = |error: toml::de::Error| {
-        format!(
-            "line {}: {}",
-            line_of(error.span().unwrap_or_default().start),
-            error.message()
-        )
+        let line = line_of(error.span().unwrap_or_default().start);
+        let advice = match text.lines().nth(line - 1).is_some_and(needs_quotes) {
+            true => "; put this name in quotes, such as [\"app.example.com\"]",
+            false => "",
+        };
+        format!("line {line}: {}{advice}", error.message())
     };
     let entries: BTreeMap<String, Entry> = toml::from_str(text).map_err(describe)?;
     if entries.is_empty() || entries.contains_key("") {
@@ -146,6 +147,13 @@ fn parse(text: &str) -> Result<Known, String> {
         known.by_name.insert(name, access);
     }
     Ok(known)
+}
+
+/// Whether this line begins a table whose name is more than one bare key of TOML.
+fn needs_quotes(line: &str) -> bool {
+    let table = line.trim().strip_prefix('[').and_then(|rest| rest.split_once(']'));
+    let is_bare = |character: char| character.is_ascii_alphanumeric() || matches!(character, '-' | '_');
+    table.is_some_and(|(name, _)| !name.contains(['"', '\'', '[']) && !name.trim().chars().all(is_bare))
 }
 
 fn parse_hash(text: &str) -> Option<Hash> {
@@ -255,6 +263,8 @@ mod tests {
             ("[a]\nuses = []", "line 2: unknown field `uses`"),
             ("[a]\nuse = ['x*']", "remove the star"),
             ("['a/b']", "no slash"),
+            ("[a]\n[app.example.com]\nuse = []", "put this name in quotes"),
+            ("[ann@example]", "put this name in quotes"),
             ("[a]\ntokens = ['hush']", "64 hexadecimal"),
             ("[a]\ntokens = 'kapu_secret_hush'", "line 2 has a token"),
             (&(entry("a", "x") + &entry("b", "x")), "twice"),
