@@ -222,11 +222,7 @@ impl Entrance {
     pub async fn administer(&self, request: AdminRequest) -> Result<AdminReply, AdminError> {
         let permitted = match request {
             AdminRequest::Status(_) => Ok(()),
-            // A backup changes nothing, and contains what a list of all locks shows.
-            AdminRequest::Backup(_) => self
-                .principal
-                .authorize_admin()
-                .or_else(|_| self.principal.authorize_seeing("")),
+            AdminRequest::Backup(_) => self.principal.authorize_backup(),
             _ => self.principal.authorize_admin(),
         };
         if !self.is_peer() {

@@ -44,6 +44,16 @@ impl Principal {
         access.is_admin.then_some(()).ok_or_else(|| access.lacks("`admin`"))
     }
 
+    /// A backup changes nothing, and contains what a list of all locks shows.
+    pub fn authorize_backup(&self) -> Result<(), Denied> {
+        let Self::Client(client) = self else { return Ok(()) };
+        let access = client.access()?;
+        match access.is_admin || access.allows(Permission::See, "") {
+            true => Ok(()),
+            false => Err(access.lacks("for a backup; give it `see` with the empty prefix, or `admin`")),
+        }
+    }
+
     /// Checks the permission `use` for one lock.
     pub fn authorize_using(&self, name: &Resource) -> Result<(), Denied> {
         let Self::Client(client) = self else { return Ok(()) };

@@ -54,6 +54,7 @@ def test_holds_belong_to_identities_and_all_nodes_record_them(secure, name, thre
     assert "`force`" in bob.run(node, "force-release", name, "--token", first, code=77)
     assert "`admin`" in bob.run(node, "node", "remove", 3, code=77)
     assert "`see`" in bob.run(node, "list", code=77)
+    assert "for a backup; give it `see`" in bob.run(node, "backup", secure.folder / "denied", code=77)
     assert "`use`" in bob.run(node, "lock", "other", "--wait", "1h", "--", "true", code=77)
     waiting = threads.submit(bob.post, node, "/v1/lock", **hold, ttl_ms=LONG_MS, wait_ms=LONG_MS)
     poll(lambda: node.waiters(name))
