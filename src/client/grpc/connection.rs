@@ -47,6 +47,8 @@ const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 const NOT_GRPC: &str = "its reply is not gRPC. If it is a load balancer, it may have no node that passes the health \
                         check. Otherwise check the address";
 
+const TASK_DROPPED: &str = "the task that connects to it has ended early; check the limit of threads of this process";
+
 /// The connection to one endpoint, open or not.
 pub struct Connection {
     endpoint: String,
@@ -77,9 +79,14 @@ impl Attempt {
     fn is_over(&self, now: Duration) -> bool {
         match &*self.end.borrow() {
             Some(ended) => ended.result.is_ok() || now >= ended.at + RECONNECT_PAUSE,
-            None => false,
+            None => is_dropped(&self.end),
         }
     }
+}
+
+/// Whether the task of an attempt is gone. tokio panics in it if it cannot start a thread for the DNS lookup.
+fn is_dropped(end: &watch::Receiver<Option<Ended>>) -> bool {
+    end.has_changed().is_err()
 }
 
 impl Connection {
@@ -228,6 +235,7 @@ impl Connection {
             .ok_or_else(|| match end.borrow().as_ref().map(|ended| &ended.result) {
                 Some(Err(error)) => error.clone(),
                 Some(Ok(())) => self.unreachable("it has closed the connection".to_owned()),
+                None if is_dropped(&end) => self.unreachable(TASK_DROPPED.to_owned()),
                 None => self.unreachable("it does not answer".to_owned()),
             })
     }

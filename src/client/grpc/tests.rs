@@ -389,3 +389,16 @@ async fn a_working_stream_is_replaced_at_most_once_a_second_and_only_by_one_that
     new.answer(id, &name).await;
     assert_eq!(token(late.await.unwrap()), 2);
 }
+
+/// Symptom: after one panic at the limit of threads, the client never used this endpoint again, and lost its lock.
+#[tokio::test]
+async fn an_attempt_whose_task_was_dropped_is_repeated() {
+    let manual = Arc::new(Manual::default());
+    let caller = GrpcCaller::new(manual.clone(), manual.clone(), Default::default());
+    let connection = caller.connection("localhost:1");
+    for _ in 0..2 {
+        let drop_task = async { drop(manual.attempts.lock().unwrap().pop().expect("a new attempt")) };
+        let (result, ()) = tokio::join!(biased; connection.pipeline(), drop_task);
+        assert!(result.is_err_and(|error| error.to_string().contains("the limit of threads")));
+    }
+}
