@@ -10,6 +10,7 @@
 
 mod group;
 pub mod helper;
+mod orphans;
 mod terminal;
 
 use std::ffi::{OsStr, OsString};
@@ -29,9 +30,10 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
 use crate::cli::signals::{Stop, received};
 use crate::clock::{Clock, SystemClock};
-use group::{Group, Groups};
+use group::{Group, Groups, POLL};
 pub use helper::Lease;
 use helper::Message;
+use orphans::Orphans;
 use terminal::Terminal;
 
 /// How long to wait for the end of processes that were killed.
@@ -50,6 +52,7 @@ pub enum Change {
 pub struct Child {
     process: tokio::process::Child,
     groups: Groups,
+    orphans: Option<Orphans>,
     /// The launcher writes here if it cannot become the command.
     failure: Option<(PipeReader, PipeWriter)>,
     /// Ends the groups if this process is killed. A drop ends the watcher.
@@ -68,12 +71,17 @@ pub struct Child {
 }
 
 impl Child {
-    /// Starts `command` with `variables` added to its environment.
+    /// Starts `command` with `variables` added to its environment. `others` are the ids of the other children of this
+    /// process. The caller waits for those.
     ///
     /// # Errors
     /// [`Failure`] if the system cannot start a process, with [`Exit::NotFound`] or [`Exit::NotExecutable`] if there is
     /// no such program. After that, the command may have done something, whatever its exit code is.
-    pub async fn start(command: &[OsString], variables: &[(&str, OsString)]) -> Result<Self, Failure> {
+    pub async fn start(
+        command: &[OsString],
+        variables: &[(&str, OsString)],
+        others: Vec<u32>,
+    ) -> Result<Self, Failure> {
         if let Some(program) = command.first() {
             let added = variables.iter().find(|(name, _)| *name == "PATH");
             let path = added.map(|(_, path)| path.clone()).or_else(|| std::env::var_os("PATH"));
@@ -92,6 +100,7 @@ impl Child {
             child.suspend = Some(catch(SignalKind::from_raw(Signal::TSTP.as_raw()))?);
         }
         child.launched().await?;
+        child.orphans = Orphans::adopt(child.groups.own.leader(), others);
         child.watcher = Some(helper::start_watcher(child.groups.own.leader())?);
         child.resume();
         Ok(child)
@@ -107,6 +116,7 @@ impl Child {
         Ok(Self {
             process,
             groups: Groups::new(group),
+            orphans: None,
             failure: None,
             watcher: None,
             lease: None,
@@ -155,6 +165,15 @@ impl Child {
         }
     }
 
+    fn reap_orphans(&self) {
+        if let Some(orphans) = &self.orphans {
+            orphans.reap([
+                self.process.id(),
+                self.watcher.as_ref().and_then(tokio::process::Child::id),
+            ]);
+        }
+    }
+
     /// Waits until the launcher has stopped itself.
     async fn launched(&mut self) -> Result<(), Failure> {
         while self.stopping_signal().is_none() {
@@ -182,6 +201,7 @@ impl Child {
                 }
                 () = received(&mut self.suspend) => self.groups.own.signal(Signal::TSTP),
                 _ = self.children.recv() => {
+                    self.reap_orphans();
                     if self.is_suspended() {
                         return Change::Suspended;
                     }
@@ -250,10 +270,9 @@ impl Child {
     pub fn forward(&mut self, stop: Stop) {
         // The watcher learns only of noted groups.
         self.groups.note_all();
-        match stop {
-            // It may only ask for a reload, so the groups are not kept for good.
-            Stop::Hangup => {}
-            Stop::Interrupt | Stop::Terminate => self.groups.search_all(),
+        // The command may survive the other signals, so the groups are not kept for good.
+        if stop.is_final() {
+            self.groups.search_all();
         }
         self.tell_watcher();
         self.groups.own.signal(stop.signal());
@@ -278,11 +297,7 @@ impl Child {
         }
         if self.groups.is_beyond_reach() {
             note("the command has processes of another user, which cannot be stopped; waiting until they end");
-            // Until then, the command belongs to its group, even if it has ended.
-            let _ = self.process.wait().await;
-            while self.groups.is_beyond_reach() {
-                SystemClock.sleep(KILL_TIME).await;
-            }
+            self.wait_until(|groups| !groups.is_beyond_reach()).await;
         }
         let exit = self.process.wait().await.map_or(Exit::No, exit_of);
         self.return_terminal();
@@ -291,15 +306,27 @@ impl Child {
 
     /// Whether all processes end within `time`.
     async fn ends_within(&mut self, time: Duration) -> bool {
-        let ended = async {
-            // A process belongs to its group until its parent has waited for it.
-            let _ = self.process.wait().await;
-            self.groups.ended().await;
-        };
         tokio::select! {
             biased;
-            () = ended => true,
+            () = self.wait_until(Groups::have_ended) => true,
             () = SystemClock.sleep(time) => false,
+        }
+    }
+
+    /// Waits until the command has ended, and `is_done` is true for its groups.
+    async fn wait_until(&mut self, is_done: fn(&Groups) -> bool) {
+        loop {
+            // A process belongs to its group until its parent has waited for it.
+            let is_running = matches!(self.process.try_wait(), Ok(None));
+            self.reap_orphans();
+            if !is_running && is_done(&self.groups) {
+                return;
+            }
+            tokio::select! {
+                biased;
+                _ = self.children.recv() => {}
+                () = SystemClock.sleep(POLL) => {}
+            }
         }
     }
 

@@ -36,7 +36,7 @@ pub struct ElectArgs {
 /// [`Failure`] if the command cannot be run, or if a request is refused.
 pub async fn run(args: ElectArgs, client: &Client) -> Result<Exit, Failure> {
     args.work.check_delay();
-    let mut signals = Signals::catch()?;
+    let mut signals = Signals::catch_for_command()?;
     let has_terminal = has_terminal();
     let names = [args.name.clone()];
     let times = Times {
@@ -66,12 +66,13 @@ pub async fn run(args: ElectArgs, client: &Client) -> Result<Exit, Failure> {
     }
 }
 
-/// The next signal that ends a candidate. Without a terminal, SIGHUP asks the commands of all machines to reload.
+/// The next signal that ends a candidate. The others may ask the commands of all machines to reload.
 async fn next_stop(signals: &mut Signals, has_terminal: bool) -> Stop {
     loop {
-        let stop = signals.next().await;
-        if has_terminal || stop != Stop::Hangup {
-            return stop;
+        match signals.next().await {
+            Stop::Hangup if !has_terminal => {}
+            Stop::User1 | Stop::User2 => {}
+            stop => return stop,
         }
     }
 }

@@ -115,7 +115,7 @@ pub async fn run(args: LockArgs, client: &Client) -> Result<Exit, Failure> {
         args.work.check_delay();
         args.check_wait();
     }
-    let mut signals = Signals::catch()?;
+    let mut signals = Signals::catch_for_command()?;
     let owner = client.new_owner();
     let is_paused = Arc::new(AtomicBool::new(false));
     let options = |lock: LockBuilder| {

@@ -55,6 +55,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::logging::LogFormat;
 use crate::cli::output::Output;
+use crate::cli::signals::until_stopped;
 use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
 use crate::config::CLIENT_ADDRESS_DEFAULT;
@@ -379,7 +380,9 @@ fn run(cli: Cli) -> Result<Exit, Failure> {
         Command::Unlock(args) => with_client(&global, async |client| ops::unlock(args, &client, global.output).await),
         Command::Get(args) => with_client(&global, async |client| ops::get(args, &client, global.output).await),
         Command::List(args) => with_client(&global, async |client| list::run(args, &client, global.output).await),
-        Command::Watch(args) => with_client(&global, async |client| watch::run(args, &client, global.output).await),
+        Command::Watch(args) => with_client(&global, async |client| {
+            until_stopped(watch::run(args, &client, global.output)).await
+        }),
         Command::ForceRelease(args) => with_client(&global, async |client| {
             ops::force_release(args, &client, global.output).await
         }),
@@ -387,14 +390,14 @@ fn run(cli: Cli) -> Result<Exit, Failure> {
             status::run(&args, &client, global.timeout, global.output).await
         }),
         Command::Node(command) => with_client(&global, async |client| {
-            node::run_node(command, &client, global.timeout, global.output).await
+            until_stopped(node::run_node(command, &client, global.timeout, global.output)).await
         }),
         Command::Partition(command) => with_client(&global, async |client| {
             node::run_partition(command, &client, global.timeout, global.output).await
         }),
         Command::Helper(command) => block_on(child::helper::run(command)),
         Command::Bench(args) => with_client(&global, async |client| {
-            bench::run(args, client, &global.credentials()?, global.output).await
+            until_stopped(bench::run(args, client, &global.credentials()?, global.output)).await
         }),
     }
 }
@@ -422,7 +425,9 @@ fn with_client(global: &Global, work: impl AsyncFnOnce(Client) -> Result<Exit, F
 }
 
 fn block_on(work: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    // The threads for DNS lookups stay. A command may use up the limit of threads, and the lease must still be renewed.
+    let runtime = builder.thread_keep_alive(Duration::MAX).enable_all().build();
     let runtime = runtime.map_err(|error| Failure::new(Exit::No, format_args!("cannot start a runtime: {error}")))?;
     let result = runtime.block_on(async {
         signals::survive_size_limit()?;

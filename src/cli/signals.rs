@@ -1,6 +1,7 @@
 //! The signals that stop `kapu`: SIGINT, SIGTERM, and SIGHUP when a terminal is closed.
 //!
-//! SIGHUP is not handled if it is ignored, so that `nohup kapu lock ..` works.
+//! `kapu lock` and `kapu elect` also pass SIGQUIT, SIGUSR1 and SIGUSR2 to their command. These three and SIGHUP are not
+//! handled if they are ignored, so that `nohup kapu lock ..` works.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -24,6 +25,12 @@ pub enum Stop {
     Terminate,
     /// SIGHUP.
     Hangup,
+    /// SIGQUIT. This and the next two need [`Signals::catch_for_command`].
+    Quit,
+    /// SIGUSR1.
+    User1,
+    /// SIGUSR2.
+    User2,
 }
 
 impl Stop {
@@ -34,10 +41,19 @@ impl Stop {
             Self::Interrupt => rustix::process::Signal::INT,
             Self::Terminate => rustix::process::Signal::TERM,
             Self::Hangup => rustix::process::Signal::HUP,
+            Self::Quit => rustix::process::Signal::QUIT,
+            Self::User1 => rustix::process::Signal::USR1,
+            Self::User2 => rustix::process::Signal::USR2,
         }
     }
 
-    /// The exit code after this signal: 130, 143 or 129.
+    /// Whether it always asks for the end. The others may only ask a command to reload its settings, or for a report.
+    #[must_use]
+    pub const fn is_final(self) -> bool {
+        matches!(self, Self::Interrupt | Self::Terminate)
+    }
+
+    /// The exit code after this signal: 128 plus its number.
     #[must_use]
     pub fn exit(self) -> Exit {
         Exit::Signal(
@@ -54,9 +70,12 @@ impl Stop {
 pub struct Signals {
     interrupt: Stream,
     terminate: Stream,
-    /// `None` if it is ignored.
+    /// Each of these is `None` if it is not handled.
     hangup: Option<Stream>,
-    /// Whether [`Signals::next`] has returned SIGINT or SIGTERM. SIGHUP may only ask a command to reload its settings.
+    quit: Option<Stream>,
+    user1: Option<Stream>,
+    user2: Option<Stream>,
+    /// Whether [`Signals::next`] has returned a signal that [is final](Stop::is_final).
     pub is_stopping: bool,
     /// When [`Signals::next`] has returned its first signal.
     first_at: Option<Duration>,
@@ -71,13 +90,26 @@ impl Signals {
         Ok(Self {
             interrupt: catch(SignalKind::interrupt())?,
             terminate: catch(SignalKind::terminate())?,
-            hangup: match is_ignored(Signal::SIGHUP) {
-                Some(false) => Some(catch(SignalKind::hangup())?),
-                // A handler would defeat `nohup`.
-                Some(true) | None => None,
-            },
+            hangup: catch_unless_ignored(Signal::SIGHUP)?,
+            quit: None,
+            user1: None,
+            user2: None,
             is_stopping: false,
             first_at: None,
+        })
+    }
+
+    /// Also receives the signals that only a command understands. For example, a container of nginx is stopped with
+    /// SIGQUIT.
+    ///
+    /// # Errors
+    /// As [`Signals::catch`].
+    pub fn catch_for_command() -> Result<Self, Failure> {
+        Ok(Self {
+            quit: catch_unless_ignored(Signal::SIGQUIT)?,
+            user1: catch_unless_ignored(Signal::SIGUSR1)?,
+            user2: catch_unless_ignored(Signal::SIGUSR2)?,
+            ..Self::catch()?
         })
     }
 
@@ -105,8 +137,11 @@ impl Signals {
             _ = self.terminate.recv() => Stop::Terminate,
             _ = self.interrupt.recv() => Stop::Interrupt,
             () = received(&mut self.hangup) => Stop::Hangup,
+            () = received(&mut self.quit) => Stop::Quit,
+            () = received(&mut self.user1) => Stop::User1,
+            () = received(&mut self.user2) => Stop::User2,
         };
-        self.is_stopping |= stop != Stop::Hangup;
+        self.is_stopping |= stop.is_final();
         self.first_at.get_or_insert_with(|| SystemClock.now());
         stop
     }
@@ -147,6 +182,31 @@ pub fn survive_size_limit() -> Result<(), Failure> {
 
 fn catch(kind: SignalKind) -> Result<Stream, Failure> {
     signal(kind).map_err(|error| Failure::new(Exit::No, format_args!("cannot catch signals: {error}")))
+}
+
+/// A handler would defeat `nohup`: the command would no longer ignore the signal.
+fn catch_unless_ignored(signal: Signal) -> Result<Option<Stream>, Failure> {
+    let is_wanted = is_ignored(signal) == Some(false);
+    is_wanted
+        .then(|| catch(SignalKind::from_raw(signal as i32)))
+        .transpose()
+}
+
+/// Runs a long command that does not handle signals itself. Linux does not end the first process of a container because
+/// of a signal, so this does that.
+///
+/// # Errors
+/// Those of `work`, and as [`Signals::catch`].
+pub async fn until_stopped(work: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, Failure> {
+    if !rustix::process::getpid().is_init() {
+        return work.await;
+    }
+    let mut signals = Signals::catch()?;
+    tokio::select! {
+        biased;
+        stop = signals.next() => Ok(stop.exit()),
+        result = work => result,
+    }
 }
 
 /// Completes when `signals` delivers a signal; never if it is `None`.

@@ -93,7 +93,7 @@ pub async fn run(
     signals: &mut Signals,
     times: Times,
 ) -> Result<Exit, Failure> {
-    let result = match Child::start(command, &variables(&guards)).await {
+    let result = match Child::start(command, &variables(&guards), Vec::new()).await {
         Ok(child) => {
             // The command runs already, so nothing may delay its supervision.
             let stay = async {

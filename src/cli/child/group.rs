@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use crate::clock::{Clock, SystemClock};
 
 /// How often to check whether a group has ended: the kernel does not report it.
-const POLL: Duration = Duration::from_millis(20);
+pub const POLL: Duration = Duration::from_millis(20);
 
 /// A process group, identified by its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -141,9 +141,14 @@ impl Groups {
         self.all().for_each(|group| group.signal(signal));
     }
 
+    /// Whether all processes have ended, and their parents have waited for them.
+    pub fn have_ended(&self) -> bool {
+        self.all().all(Group::has_ended)
+    }
+
     /// Waits until all processes have ended.
     pub async fn ended(&self) {
-        while !self.all().all(Group::has_ended) {
+        while !self.have_ended() {
             SystemClock.sleep(POLL).await;
         }
     }
@@ -169,7 +174,7 @@ fn processes() -> Vec<Pid> {
 }
 
 /// The children of all threads of a process; none if the system does not list them.
-fn children(parent: Pid) -> Vec<Pid> {
+pub fn children(parent: Pid) -> Vec<Pid> {
     let threads = std::fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten();
     let lists = threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("children")).ok());
     let text: String = lists.collect();

@@ -209,7 +209,7 @@ async fn work(args: &DevArgs, binary: &Path, nodes: &mut Nodes, signals: &mut Si
         ("PATH", path_with(binary)?),
     ];
     variables.extend(nodes.tls_dir().map(|folder| ("KAPU_TLS_DIR", folder.into())));
-    let child = Child::start(&args.command, &variables).await?;
+    let child = Child::start(&args.command, &variables, nodes.pids()).await?;
     Ok(attend(child, nodes, signals).await)
 }
 

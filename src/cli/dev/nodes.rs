@@ -90,6 +90,12 @@ impl Nodes {
         self.running.iter().map(|node| node.address.clone()).collect()
     }
 
+    /// The process ids of the nodes.
+    #[must_use]
+    pub fn pids(&self) -> Vec<u32> {
+        self.running.iter().map(|node| node.pid).collect()
+    }
+
     /// The folder with the certificate for clients, if the nodes use TLS.
     #[must_use]
     pub fn tls_dir(&self) -> Option<PathBuf> {

@@ -11,7 +11,8 @@ pub fn free_addresses(count: usize) -> io::Result<Vec<String>> {
     // Bind all of them before the first one is closed, so that each port is returned only once.
     let listeners: Vec<_> = (0..count)
         .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
-        .collect::<io::Result<_>>()?;
+        .collect::<io::Result<_>>()
+        .map_err(|error| io::Error::new(error.kind(), format!("cannot listen at 127.0.0.1: {error}")))?;
     listeners
         .iter()
         .map(|listener| Ok(listener.local_addr()?.to_string()))

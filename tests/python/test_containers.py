@@ -1,0 +1,92 @@
+"""`kapu` in a container, as its first process, or below one that never waits for orphans."""
+
+import contextlib
+import os
+import select
+import shutil
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from nodes import TIMEOUT, environment, poll
+
+CONTAINER = ["unshare", "--map-root-user", "--pid", "--fork", "--mount-proc", "--kill-child"]
+# It waits only for its own child, as a `docker exec` beside `sleep infinity` does.
+NO_INIT = ["timeout", "--foreground", "1h"]
+
+
+@pytest.fixture(autouse=True)
+def needs_namespaces():
+    if not shutil.which("unshare") or subprocess.run([*CONTAINER, "true"]).returncode != 0:
+        pytest.skip("cannot create a PID namespace here")
+
+
+def children(pid):
+    return [int(word) for word in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+
+
+def with_default_signals():
+    """A shell starts its background jobs with these ignored."""
+    for number in signal.SIGINT, signal.SIGQUIT:
+        signal.signal(number, signal.SIG_DFL)
+
+
+@contextlib.contextmanager
+def in_container(node, *arguments, parent=()):
+    """The process of `unshare`, which has the streams and the exit code of `kapu`, and the id of `kapu`."""
+    command = [*CONTAINER, *parent, os.environ["KAPU_BINARY"], *arguments]
+    options = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "preexec_fn": with_default_signals}
+    with subprocess.Popen(command, env=environment(KAPU_ENDPOINTS=node.address), **options) as process:
+        try:
+            [first] = poll(lambda: children(process.pid))
+            yield process, poll(lambda: children(first))[0] if parent else first
+        finally:
+            process.kill()
+
+
+@pytest.mark.parametrize("parent", [[], NO_INIT], ids=["first", "below"])
+def test_a_stopped_script_frees_its_lock_before_its_grace_is_over(follower, name, parent):
+    """Symptom: the child of the script stayed as a zombie. So `docker stop` killed `kapu`, and the lock stayed held."""
+    script = "sh -c 'echo ready; exec sleep 3600'; true"
+    with in_container(follower, "lock", name, "--grace", "1h", "--", "sh", "-c", script, parent=parent) as (process, pid):
+        assert process.stdout.readline() == "ready\n"
+        os.kill(pid, signal.SIGTERM)
+        assert process.wait(TIMEOUT) == 143
+    assert follower.holder(name) is None
+
+
+def test_orphans_do_not_use_up_the_process_ids(follower, name):
+    script = "for _ in $(seq 50); do (true &); done; echo ready; read line; exit 7"
+    with in_container(follower, "lock", name, "--", "sh", "-c", script) as (process, pid):
+        assert process.stdout.readline() == "ready\n"
+        # The command and its watcher.
+        poll(lambda: children(pid), lambda found: len(found) == 2)
+        process.stdin.close()
+        assert process.wait(TIMEOUT) == 7
+
+
+@pytest.mark.parametrize("command", ["lock", "elect"])
+def test_the_command_gets_the_signal_with_which_its_image_is_stopped(follower, name, command):
+    traps = "trap 'echo one' USR1; trap 'echo two' USR2; trap 'exit 0' QUIT"
+    script = f"{traps}; echo ready; while :; do sleep 0.02 & wait; done"
+    with in_container(follower, command, name, "--", "sh", "-c", script) as (process, pid):
+        for line, number in ("ready", signal.SIGUSR1), ("one", signal.SIGUSR2), ("two", signal.SIGQUIT):
+            poll(lambda: select.select([process.stdout], [], [], 0)[0])
+            assert process.stdout.readline() == f"{line}\n"
+            os.kill(pid, number)
+        assert process.wait(TIMEOUT) == 0
+    assert follower.holder(name) is None
+
+
+def test_a_watch_ends_at_sigterm(follower, name):
+    with in_container(follower, "watch", name) as (process, pid):
+        # Before the start of `kapu`, the signal has no effect.
+        poll(lambda: process.poll() is not None or kill_if_present(pid))
+        assert process.returncode == 143
+
+
+def kill_if_present(pid):
+    with contextlib.suppress(ProcessLookupError):
+        os.kill(pid, signal.SIGTERM)
