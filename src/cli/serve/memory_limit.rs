@@ -8,6 +8,9 @@ use bytesize::{ByteSize, MIB};
 
 use crate::limits::{CLIENT_MEMORY_BYTES, MEMORY_PER_STATE_BYTE};
 
+/// Buffers and caches do not shrink with `--state-bytes-max`. With 8 MiB of locks, a node that caught up filled 64 MiB.
+const ADVISED_MIN: u64 = 128 * MIB;
+
 pub fn warn_if_low(state_bytes_max: usize) {
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let Some(limit) = lowest_limit(&groups, Path::new("/sys/fs/cgroup")) else {
@@ -18,10 +21,17 @@ pub fn warn_if_low(state_bytes_max: usize) {
     }
 }
 
-/// Only too little memory for the locks is worth a warning, because a restart frees the memory of clients.
+/// Too little memory for clients is not worth a warning, because a restart frees that.
 fn warning(limit: u64, state_bytes_max: u64) -> Option<String> {
     let for_locks = state_bytes_max.saturating_mul(MEMORY_PER_STATE_BYTE);
     let needed = for_locks.saturating_add(CLIENT_MEMORY_BYTES);
+    if limit < ADVISED_MIN {
+        let (limit, least, needed) = (ByteSize(limit), ByteSize(ADVISED_MIN), needed.div_ceil(MIB));
+        return Some(format!(
+            "this process may use only {limit} of memory. With less than {least}, the system may end this node under \
+             load, even with few locks. Raise the memory limit to {needed} MiB"
+        ));
+    }
     // In a small container, the full share of the clients would leave nothing for the locks.
     let fitting = (limit - CLIENT_MEMORY_BYTES.min(limit / 2)) / MEMORY_PER_STATE_BYTE;
     (limit < for_locks).then(|| {
@@ -70,6 +80,16 @@ mod tests {
             assert!(warning(limit, 1024 * MIB).unwrap().ends_with(&advice));
             assert_eq!(warning(limit, fitting * MIB), None);
         }
+    }
+
+    /// Symptom: in a container of 64 MiB, a node with the advised setting was ended while it caught up.
+    #[test]
+    fn no_setting_is_advised_for_a_very_small_container() {
+        for state_bytes_max in [8 * MIB, 1024 * MIB] {
+            let text = warning(ADVISED_MIN - 1, state_bytes_max).unwrap();
+            assert!(text.contains("even with few locks") && !text.contains("--state-bytes-max"));
+        }
+        assert_eq!(warning(ADVISED_MIN, 16 * MIB), None);
     }
 
     /// Symptom: in containers of 256 MiB, all nodes ended at 461,000 locks and after each start, without a warning.
