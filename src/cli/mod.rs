@@ -425,9 +425,7 @@ fn with_client(global: &Global, work: impl AsyncFnOnce(Client) -> Result<Exit, F
 }
 
 fn block_on(work: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, Failure> {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    // The threads for DNS lookups stay. A command may use up the limit of threads, and the lease must still be renewed.
-    let runtime = builder.thread_keep_alive(Duration::MAX).enable_all().build();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::new(Exit::No, format_args!("cannot start a runtime: {error}")))?;
     let result = runtime.block_on(async {
         signals::survive_size_limit()?;
