@@ -7,6 +7,7 @@
 //!
 //! Two things are not supported on purpose. When the command ends by itself, `kapu` does not wait for the background
 //! processes that it leaves behind. And a daemon is not found: a process in another session whose parent has ended.
+//! The exception is a daemon that an inner `kapu lock` has adopted ([`orphans`]).
 
 mod group;
 pub mod helper;
@@ -23,7 +24,7 @@ use std::time::Duration;
 
 use rustix::fs::{Access, access};
 use rustix::io::{Errno, ioctl_fionread};
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_current_process_group, waitid};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_current_process_group, kill_process, waitid};
 use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
 
 use crate::cli::exit::{Exit, Failure};
@@ -34,6 +35,7 @@ use group::{Group, Groups, POLL};
 pub use helper::Lease;
 use helper::Message;
 use orphans::Orphans;
+pub use orphans::reap_all;
 use terminal::Terminal;
 
 /// How long to wait for the end of processes that were killed.
@@ -275,7 +277,13 @@ impl Child {
             self.groups.search_all();
         }
         self.tell_watcher();
-        self.groups.own.signal(stop.signal());
+        match stop {
+            // These would end the children of a command, which do not expect them.
+            Stop::User1 | Stop::User2 => {
+                let _ = kill_process(self.groups.own.leader(), stop.signal());
+            }
+            _ => self.groups.own.signal(stop.signal()),
+        }
     }
 
     /// Forgets the groups that were noted at a signal, because the command has survived it.

@@ -29,8 +29,8 @@ pub struct ElectArgs {
 }
 
 /// Waits until this machine is elected, and runs the command. If it loses the lock, it becomes a candidate again. Ends
-/// when the command ends, or after SIGINT or SIGTERM: then it resigns only after the command has ended, and does
-/// not start it again.
+/// when the command ends, or after a signal to stop: then it resigns only after the command has ended, and does not
+/// start it again.
 ///
 /// # Errors
 /// [`Failure`] if the command cannot be run, or if a request is refused.
@@ -66,13 +66,12 @@ pub async fn run(args: ElectArgs, client: &Client) -> Result<Exit, Failure> {
     }
 }
 
-/// The next signal that ends a candidate. The others may ask the commands of all machines to reload.
+/// The next signal that ends a candidate. Without a terminal, SIGHUP asks the commands of all machines to reload.
 async fn next_stop(signals: &mut Signals, has_terminal: bool) -> Stop {
     loop {
-        match signals.next().await {
-            Stop::Hangup if !has_terminal => {}
-            Stop::User1 | Stop::User2 => {}
-            stop => return stop,
+        let stop = work::stop_of_wait(signals).await;
+        if has_terminal || stop != Stop::Hangup {
+            return stop;
         }
     }
 }

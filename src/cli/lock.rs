@@ -129,7 +129,7 @@ pub async fn run(args: LockArgs, client: &Client) -> Result<Exit, Failure> {
         .each(options);
     let guards = tokio::select! {
         biased;
-        stop = signals.next() => return Ok(withdraw(client, &args.names, &owner, HoldId::Any, stop).await),
+        stop = work::stop_of_wait(&mut signals) => return Ok(withdraw(client, &args.names, &owner, HoldId::Any, stop).await),
         guards = acquire.acquire_or_none() => finish_unlocks(client, guards).await,
     };
     let is_paused = is_paused.load(Ordering::Relaxed);

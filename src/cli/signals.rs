@@ -47,10 +47,10 @@ impl Stop {
         }
     }
 
-    /// Whether it always asks for the end. The others may only ask a command to reload its settings, or for a report.
+    /// Whether it asks for the end. The others may only ask a command to reload its settings, or to open a new log.
     #[must_use]
     pub const fn is_final(self) -> bool {
-        matches!(self, Self::Interrupt | Self::Terminate)
+        matches!(self, Self::Interrupt | Self::Terminate | Self::Quit)
     }
 
     /// The exit code after this signal: 128 plus its number.

@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use std::future::pending;
 use std::time::Duration;
 
-use crate::cli::child::{Change, Child, Lease};
+use crate::cli::child::{Change, Child, Lease, reap_all};
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::holder::describe_process;
@@ -81,6 +81,24 @@ pub struct Times {
     pub at_least: Option<Duration>,
     /// After this time, the command is stopped.
     pub at_most: Option<Duration>,
+}
+
+/// The next signal that ends the wait for a lock. Call this only while no command runs, because it reaps all children.
+pub async fn stop_of_wait(signals: &mut Signals) -> Stop {
+    let stop = async {
+        loop {
+            match signals.next().await {
+                // The commands of all machines may get these, for example after a rotation of their logs.
+                Stop::User1 | Stop::User2 => {}
+                stop => return stop,
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        stop = stop => stop,
+        never = reap_all() => match never {},
+    }
 }
 
 /// Runs the command until it ends or a lock is lost, and releases the locks.
@@ -219,7 +237,7 @@ async fn end(child: &mut Child, grace: Duration) {
 
 /// Whether a signal has ended the command. A shell that traps one exits with the same code, by convention.
 fn is_by_signal(exit: Exit) -> bool {
-    let stops = [Stop::Hangup, Stop::Interrupt, Stop::Terminate];
+    let stops = [Stop::Hangup, Stop::Interrupt, Stop::Terminate, Stop::Quit];
     matches!(exit, Exit::Signal(_)) || stops.iter().any(|stop| stop.exit().code() == exit.code())
 }
 

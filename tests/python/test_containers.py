@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from nodes import TIMEOUT, environment, poll
+from nodes import LONG_MS, TIMEOUT, environment, poll
 
 CONTAINER = ["unshare", "--map-root-user", "--pid", "--fork", "--mount-proc", "--kill-child"]
 # It waits only for its own child, as a `docker exec` beside `sleep infinity` does.
@@ -25,6 +25,11 @@ def needs_namespaces():
 
 def children(pid):
     return [int(word) for word in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+
+
+def next_line(process):
+    assert select.select([process.stdout], [], [], TIMEOUT)[0]
+    return process.stdout.readline().strip()
 
 
 def with_default_signals():
@@ -51,7 +56,7 @@ def test_a_stopped_script_frees_its_lock_before_its_grace_is_over(follower, name
     """Symptom: the child of the script stayed as a zombie. So `docker stop` killed `kapu`, and the lock stayed held."""
     script = "sh -c 'echo ready; exec sleep 3600'; true"
     with in_container(follower, "lock", name, "--grace", "1h", "--", "sh", "-c", script, parent=parent) as (process, pid):
-        assert process.stdout.readline() == "ready\n"
+        assert next_line(process) == "ready"
         os.kill(pid, signal.SIGTERM)
         assert process.wait(TIMEOUT) == 143
     assert follower.holder(name) is None
@@ -60,7 +65,7 @@ def test_a_stopped_script_frees_its_lock_before_its_grace_is_over(follower, name
 def test_orphans_do_not_use_up_the_process_ids(follower, name):
     script = "for _ in $(seq 50); do (true &); done; echo ready; read line; exit 7"
     with in_container(follower, "lock", name, "--", "sh", "-c", script) as (process, pid):
-        assert process.stdout.readline() == "ready\n"
+        assert next_line(process) == "ready"
         # The command and its watcher.
         poll(lambda: children(pid), lambda found: len(found) == 2)
         process.stdin.close()
@@ -69,15 +74,38 @@ def test_orphans_do_not_use_up_the_process_ids(follower, name):
 
 @pytest.mark.parametrize("command", ["lock", "elect"])
 def test_the_command_gets_the_signal_with_which_its_image_is_stopped(follower, name, command):
-    traps = "trap 'echo one' USR1; trap 'echo two' USR2; trap 'exit 0' QUIT"
-    script = f"{traps}; echo ready; while :; do sleep 0.02 & wait; done"
+    """Its child gets only the last signal: the others would end it."""
+    traps = "trap 'echo one' USR1; trap 'echo two' USR2; trap 'kill $!; wait $!; exit $?' QUIT"
+    script = f"sleep 3600 & {traps}; echo ready; while :; do sleep 0.02; done"
     with in_container(follower, command, name, "--", "sh", "-c", script) as (process, pid):
         for line, number in ("ready", signal.SIGUSR1), ("one", signal.SIGUSR2), ("two", signal.SIGQUIT):
-            poll(lambda: select.select([process.stdout], [], [], 0)[0])
-            assert process.stdout.readline() == f"{line}\n"
+            assert next_line(process) == line
             os.kill(pid, number)
-        assert process.wait(TIMEOUT) == 0
+        assert process.wait(TIMEOUT) == 128 + signal.SIGTERM
     assert follower.holder(name) is None
+
+
+def test_a_leader_that_was_told_to_quit_is_no_candidate_again(follower, name):
+    script = "trap 'echo draining' QUIT; echo $KAPU_FENCING_TOKEN; while :; do sleep 0.02 & wait; done"
+    with in_container(follower, "elect", name, "--", "sh", "-c", script) as (process, pid):
+        token = int(next_line(process))
+        os.kill(pid, signal.SIGQUIT)
+        assert next_line(process) == "draining"
+        assert follower.post("/v1/force-release", resource=name, fencing_token=token).ok
+        assert process.wait(TIMEOUT) == 76
+
+
+@pytest.mark.parametrize("command", [["lock", "--wait", "1h"], ["elect"]], ids=["lock", "elect"])
+def test_a_waiter_reaps_orphans_and_ignores_the_signals_for_its_command(follower, name, command):
+    follower.post("/v1/lock", resource=name, owner="other", ttl_ms=LONG_MS)
+    with in_container(follower, *command, name, "--", "sh", "-c", "exit 7") as (process, pid):
+        poll(lambda: follower.waiters(name))
+        os.kill(pid, signal.SIGUSR1)
+        enter = ["nsenter", f"--target={pid}", "--user", "--pid", "--preserve-credentials"]
+        subprocess.run([*enter, "sh", "-c", "sleep 0.01 &"], check=True)
+        poll(lambda: not children(pid))
+        follower.post("/v1/unlock", resource=name, owner="other")
+        assert process.wait(TIMEOUT) == 7
 
 
 def test_a_watch_ends_at_sigterm(follower, name):
