@@ -72,7 +72,7 @@ impl Report for Written {
 /// # Errors
 /// [`Failure`] if a partition cannot be copied, or if the file cannot be written. Then there is no new file.
 pub async fn run(args: BackupArgs, client: &Client, output: Output) -> Result<Exit, Failure> {
-    if args.file == Path::new("-") {
+    if args.is_to_stdout() {
         check_stdout().map_err(|reason| Failure::new(Exit::Usage, reason))?;
         note(args.copy_all(client, &mut io::stdout()).await?.text().trim_end());
         return Ok(Exit::Yes);
@@ -115,6 +115,11 @@ fn warn_of_unfinished(folder: &Path) {
 }
 
 impl BackupArgs {
+    /// Whether the backup goes to stdout, and not into a file.
+    pub fn is_to_stdout(&self) -> bool {
+        self.file == Path::new("-")
+    }
+
     async fn write_file(&self, client: &Client) -> Result<Written, Failure> {
         if let Ok(old) = self.file.symlink_metadata()
             && !(self.overwrite && old.is_file())

@@ -1,6 +1,6 @@
 //! The user's command as a child process: start, signals, suspension, stop, and exit code.
 //!
-//! The command gets its own process group, and signals are sent to the whole group: if only the shell of a script
+//! The command gets its own process group, and a signal to stop goes to the whole group: if only a script's shell
 //! ended, its child processes would continue without the lock. At a terminal, `kapu` does for this group what a shell
 //! does for a job: it moves the group to the foreground, and Ctrl-Z suspends both. If `kapu` is killed, or is stopped
 //! until the lock is lost, a watcher process ends the group ([`helper`]).
@@ -25,16 +25,15 @@ use std::time::Duration;
 use rustix::fs::{Access, access};
 use rustix::io::{Errno, ioctl_fionread};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_current_process_group, kill_process, waitid};
-use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
+use tokio::signal::unix::{Signal as Stream, SignalKind};
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
-use crate::cli::signals::{Stop, received};
+use crate::cli::signals::{Stop, catch, received};
 use crate::clock::{Clock, SystemClock};
 use group::{Group, Groups, POLL};
 pub use helper::Lease;
 use helper::Message;
-use orphans::Orphans;
 pub use orphans::reap_all;
 use terminal::Terminal;
 
@@ -54,7 +53,8 @@ pub enum Change {
 pub struct Child {
     process: tokio::process::Child,
     groups: Groups,
-    orphans: Option<Orphans>,
+    /// The children of this process for which the caller waits. If they are not known, no orphan is reaped.
+    other_children: Option<Vec<u32>>,
     /// The launcher writes here if it cannot become the command.
     failure: Option<(PipeReader, PipeWriter)>,
     /// Ends the groups if this process is killed. A drop ends the watcher.
@@ -73,8 +73,8 @@ pub struct Child {
 }
 
 impl Child {
-    /// Starts `command` with `variables` added to its environment. `others` are the ids of the other children of this
-    /// process. The caller waits for those.
+    /// Starts `command` with `variables` added to its environment. While it runs, all children of this process are
+    /// reaped, except for the `other_children`.
     ///
     /// # Errors
     /// [`Failure`] if the system cannot start a process, with [`Exit::NotFound`] or [`Exit::NotExecutable`] if there is
@@ -82,7 +82,7 @@ impl Child {
     pub async fn start(
         command: &[OsString],
         variables: &[(&str, OsString)],
-        others: Vec<u32>,
+        other_children: Vec<u32>,
     ) -> Result<Self, Failure> {
         if let Some(program) = command.first() {
             let added = variables.iter().find(|(name, _)| *name == "PATH");
@@ -102,7 +102,8 @@ impl Child {
             child.suspend = Some(catch(SignalKind::from_raw(Signal::TSTP.as_raw()))?);
         }
         child.launched().await?;
-        child.orphans = Orphans::adopt(child.groups.own.leader(), others);
+        child.other_children = Some(other_children);
+        orphans::adopt(child.groups.own.leader());
         child.watcher = Some(helper::start_watcher(child.groups.own.leader())?);
         child.resume();
         Ok(child)
@@ -118,7 +119,7 @@ impl Child {
         Ok(Self {
             process,
             groups: Groups::new(group),
-            orphans: None,
+            other_children: None,
             failure: None,
             watcher: None,
             lease: None,
@@ -168,12 +169,12 @@ impl Child {
     }
 
     fn reap_orphans(&self) {
-        if let Some(orphans) = &self.orphans {
-            orphans.reap([
-                self.process.id(),
-                self.watcher.as_ref().and_then(tokio::process::Child::id),
-            ]);
-        }
+        let Some(others) = &self.other_children else { return };
+        let own = [&self.process]
+            .into_iter()
+            .chain(&self.watcher)
+            .filter_map(tokio::process::Child::id);
+        orphans::reap_except(&Vec::from_iter(own.chain(others.iter().copied())));
     }
 
     /// Waits until the launcher has stopped itself.
@@ -272,18 +273,19 @@ impl Child {
     pub fn forward(&mut self, stop: Stop) {
         // The watcher learns only of noted groups.
         self.groups.note_all();
-        // The command may survive the other signals, so the groups are not kept for good.
-        if stop.is_final() {
-            self.groups.search_all();
+        match stop {
+            // It may only ask for a reload, so the groups are not kept for good.
+            Stop::Hangup => {}
+            Stop::Interrupt | Stop::Terminate | Stop::Quit => self.groups.search_all(),
         }
         self.tell_watcher();
-        match stop {
-            // These would end the children of a command, which do not expect them.
-            Stop::User1 | Stop::User2 => {
-                let _ = kill_process(self.groups.own.leader(), stop.signal());
-            }
-            _ => self.groups.own.signal(stop.signal()),
-        }
+        self.groups.own.signal(stop.signal());
+    }
+
+    /// Sends a signal to the command, but not to the processes that it has started.
+    pub fn signal_first_process(&self, signal: Signal) {
+        // This fails if the command runs as another user.
+        let _ = kill_process(self.groups.own.leader(), signal);
     }
 
     /// Forgets the groups that were noted at a signal, because the command has survived it.
@@ -356,10 +358,6 @@ impl Child {
 
 fn has_data(pipe: impl AsFd) -> bool {
     ioctl_fionread(pipe).is_ok_and(|bytes| bytes > 0)
-}
-
-fn catch(kind: SignalKind) -> Result<Stream, Failure> {
-    signal(kind).map_err(|error| Failure::new(Exit::No, format_args!("cannot catch signals: {error}")))
 }
 
 /// Checks that there is an executable file for `program`, where the system would search for it.

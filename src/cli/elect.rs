@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use crate::cli::child::reap_all;
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::holder::{report_waiting, withdraw};
@@ -54,6 +55,7 @@ pub async fn run(args: ElectArgs, client: &Client) -> Result<Exit, Failure> {
             biased;
             stop = next_stop(&mut signals, has_terminal) => return Ok(withdraw(client, &names, &owner, HoldId::Any, stop).await),
             guards = campaign.acquire_or_none() => guards,
+            never = reap_all() => match never {},
         };
         let Some(guards) = guards? else { continue };
         note(format_args!("elected as the leader of {}", args.name));
@@ -69,7 +71,7 @@ pub async fn run(args: ElectArgs, client: &Client) -> Result<Exit, Failure> {
 /// The next signal that ends a candidate. Without a terminal, SIGHUP asks the commands of all machines to reload.
 async fn next_stop(signals: &mut Signals, has_terminal: bool) -> Stop {
     loop {
-        let stop = work::stop_of_wait(signals).await;
+        let stop = signals.next().await;
         if has_terminal || stop != Stop::Hangup {
             return stop;
         }

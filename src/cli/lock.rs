@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use crate::cli::child::reap_all;
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::holder::{
@@ -129,8 +130,9 @@ pub async fn run(args: LockArgs, client: &Client) -> Result<Exit, Failure> {
         .each(options);
     let guards = tokio::select! {
         biased;
-        stop = work::stop_of_wait(&mut signals) => return Ok(withdraw(client, &args.names, &owner, HoldId::Any, stop).await),
+        stop = signals.next() => return Ok(withdraw(client, &args.names, &owner, HoldId::Any, stop).await),
         guards = acquire.acquire_or_none() => finish_unlocks(client, guards).await,
+        never = reap_all() => match never {},
     };
     let is_paused = is_paused.load(Ordering::Relaxed);
     let failure = match guards {

@@ -55,7 +55,6 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::logging::LogFormat;
 use crate::cli::output::Output;
-use crate::cli::signals::until_stopped;
 use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
 use crate::config::CLIENT_ADDRESS_DEFAULT;
@@ -317,6 +316,17 @@ owner first, if you can.")]
     Helper(child::helper::HelperCommand),
 }
 
+impl Command {
+    /// Whether it has work to do before it stops, and so uses [`signals::Signals`].
+    fn handles_signals(&self) -> bool {
+        match self {
+            Self::Serve(_) | Self::Dev(_) | Self::Lock(_) | Self::Elect(_) | Self::TryLock(_) => true,
+            Self::Backup(args) => !args.is_to_stdout(),
+            _ => false,
+        }
+    }
+}
+
 /// Parses the arguments, runs the command, and returns the exit code.
 #[must_use]
 pub fn main() -> ExitCode {
@@ -348,6 +358,9 @@ fn parse(arguments: impl Iterator<Item: Into<OsString>>) -> Result<Cli, clap::Er
 }
 
 fn run(cli: Cli) -> Result<Exit, Failure> {
+    if !cli.command.handles_signals() {
+        signals::exit_at_signal_if_init();
+    }
     let global = cli.global;
     // A helper has the variables of its parent.
     if !matches!(cli.command, Command::Helper(_)) {
@@ -380,9 +393,7 @@ fn run(cli: Cli) -> Result<Exit, Failure> {
         Command::Unlock(args) => with_client(&global, async |client| ops::unlock(args, &client, global.output).await),
         Command::Get(args) => with_client(&global, async |client| ops::get(args, &client, global.output).await),
         Command::List(args) => with_client(&global, async |client| list::run(args, &client, global.output).await),
-        Command::Watch(args) => with_client(&global, async |client| {
-            until_stopped(watch::run(args, &client, global.output)).await
-        }),
+        Command::Watch(args) => with_client(&global, async |client| watch::run(args, &client, global.output).await),
         Command::ForceRelease(args) => with_client(&global, async |client| {
             ops::force_release(args, &client, global.output).await
         }),
@@ -390,14 +401,14 @@ fn run(cli: Cli) -> Result<Exit, Failure> {
             status::run(&args, &client, global.timeout, global.output).await
         }),
         Command::Node(command) => with_client(&global, async |client| {
-            until_stopped(node::run_node(command, &client, global.timeout, global.output)).await
+            node::run_node(command, &client, global.timeout, global.output).await
         }),
         Command::Partition(command) => with_client(&global, async |client| {
             node::run_partition(command, &client, global.timeout, global.output).await
         }),
         Command::Helper(command) => block_on(child::helper::run(command)),
         Command::Bench(args) => with_client(&global, async |client| {
-            until_stopped(bench::run(args, client, &global.credentials()?, global.output)).await
+            bench::run(args, client, &global.credentials()?, global.output).await
         }),
     }
 }

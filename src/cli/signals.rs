@@ -25,12 +25,17 @@ pub enum Stop {
     Terminate,
     /// SIGHUP.
     Hangup,
-    /// SIGQUIT. This and the next two need [`Signals::catch_for_command`].
+    /// SIGQUIT, only after [`Signals::catch_for_command`].
     Quit,
-    /// SIGUSR1.
-    User1,
-    /// SIGUSR2.
-    User2,
+}
+
+/// A signal while a command runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Received {
+    /// It is for all processes of the command.
+    Stop(Stop),
+    /// SIGUSR1 or SIGUSR2. It would end the children of the command, which do not expect it.
+    OnlyForCommand(rustix::process::Signal),
 }
 
 impl Stop {
@@ -42,15 +47,7 @@ impl Stop {
             Self::Terminate => rustix::process::Signal::TERM,
             Self::Hangup => rustix::process::Signal::HUP,
             Self::Quit => rustix::process::Signal::QUIT,
-            Self::User1 => rustix::process::Signal::USR1,
-            Self::User2 => rustix::process::Signal::USR2,
         }
-    }
-
-    /// Whether it asks for the end. The others may only ask a command to reload its settings, or to open a new log.
-    #[must_use]
-    pub const fn is_final(self) -> bool {
-        matches!(self, Self::Interrupt | Self::Terminate | Self::Quit)
     }
 
     /// The exit code after this signal: 128 plus its number.
@@ -75,7 +72,7 @@ pub struct Signals {
     quit: Option<Stream>,
     user1: Option<Stream>,
     user2: Option<Stream>,
-    /// Whether [`Signals::next`] has returned a signal that [is final](Stop::is_final).
+    /// Whether a [`Stop`] other than SIGHUP has come. SIGHUP may only ask a command to reload its settings.
     pub is_stopping: bool,
     /// When [`Signals::next`] has returned its first signal.
     first_at: Option<Duration>,
@@ -130,20 +127,29 @@ impl Signals {
         self.take_hangups().map(drop)
     }
 
-    /// Waits for the next signal. No signal is lost if the future is dropped.
+    /// Waits for the next signal that stops `kapu`, and skips the others. The future may be dropped at any time.
     pub async fn next(&mut self) -> Stop {
+        loop {
+            if let Received::Stop(stop) = self.next_of_any_kind().await {
+                return stop;
+            }
+        }
+    }
+
+    /// Waits for the next signal. No signal is lost if the future is dropped.
+    pub async fn next_of_any_kind(&mut self) -> Received {
         let stop = tokio::select! {
             biased;
             _ = self.terminate.recv() => Stop::Terminate,
             _ = self.interrupt.recv() => Stop::Interrupt,
             () = received(&mut self.hangup) => Stop::Hangup,
             () = received(&mut self.quit) => Stop::Quit,
-            () = received(&mut self.user1) => Stop::User1,
-            () = received(&mut self.user2) => Stop::User2,
+            () = received(&mut self.user1) => return Received::OnlyForCommand(rustix::process::Signal::USR1),
+            () = received(&mut self.user2) => return Received::OnlyForCommand(rustix::process::Signal::USR2),
         };
-        self.is_stopping |= stop.is_final();
+        self.is_stopping |= stop != Stop::Hangup;
         self.first_at.get_or_insert_with(|| SystemClock.now());
-        stop
+        Received::Stop(stop)
     }
 
     /// Waits for the second request to stop. The first one may have come before this call, or may still come.
@@ -180,7 +186,11 @@ pub fn survive_size_limit() -> Result<(), Failure> {
     catch(SignalKind::from_raw(Signal::SIGXFSZ as i32)).map(drop)
 }
 
-fn catch(kind: SignalKind) -> Result<Stream, Failure> {
+/// Receives one kind of signal from now on.
+///
+/// # Errors
+/// As [`Signals::catch`].
+pub fn catch(kind: SignalKind) -> Result<Stream, Failure> {
     signal(kind).map_err(|error| Failure::new(Exit::No, format_args!("cannot catch signals: {error}")))
 }
 
@@ -192,21 +202,26 @@ fn catch_unless_ignored(signal: Signal) -> Result<Option<Stream>, Failure> {
         .transpose()
 }
 
-/// Runs a long command that does not handle signals itself. Linux does not end the first process of a container because
-/// of a signal, so this does that.
-///
-/// # Errors
-/// Those of `work`, and as [`Signals::catch`].
-pub async fn until_stopped(work: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, Failure> {
-    if !rustix::process::getpid().is_init() {
-        return work.await;
+/// Linux drops a signal for process 1 of a container if it has no handler. So there, this starts a thread that exits at
+/// SIGINT and SIGTERM. Call it before another thread is started, and not together with [`Signals`].
+pub fn exit_at_signal_if_init() {
+    let stops = SigSet::from_iter([Signal::SIGINT, Signal::SIGTERM]);
+    if !rustix::process::getpid().is_init() || stops.thread_block().is_err() {
+        return;
     }
-    let mut signals = Signals::catch()?;
-    tokio::select! {
-        biased;
-        stop = signals.next() => Ok(stop.exit()),
-        result = work => result,
-    }
+    let exit_at_signal = move || {
+        if let Ok(signal) = stops.wait() {
+            std::process::exit(128 + signal as i32);
+        }
+    };
+    // Without the thread, the signals have no effect, as before this call.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "it must also work while the command blocks its own thread"
+    )]
+    let _ = std::thread::Builder::new()
+        .name("signals".to_owned())
+        .spawn(exit_at_signal);
 }
 
 /// Completes when `signals` delivers a signal; never if it is `None`.

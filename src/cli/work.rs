@@ -9,12 +9,12 @@ use std::ffi::OsString;
 use std::future::pending;
 use std::time::Duration;
 
-use crate::cli::child::{Change, Child, Lease, reap_all};
+use crate::cli::child::{Change, Child, Lease};
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::holder::describe_process;
 use crate::cli::output::note;
-use crate::cli::signals::{Signals, Stop};
+use crate::cli::signals::{Received, Signals, Stop};
 use crate::client::{LockGuard, LockGuards};
 use crate::clock::{Clock as _, SUSPEND_CHECK, SystemClock};
 
@@ -81,24 +81,6 @@ pub struct Times {
     pub at_least: Option<Duration>,
     /// After this time, the command is stopped.
     pub at_most: Option<Duration>,
-}
-
-/// The next signal that ends the wait for a lock. Call this only while no command runs, because it reaps all children.
-pub async fn stop_of_wait(signals: &mut Signals) -> Stop {
-    let stop = async {
-        loop {
-            match signals.next().await {
-                // The commands of all machines may get these, for example after a rotation of their logs.
-                Stop::User1 | Stop::User2 => {}
-                stop => return stop,
-            }
-        }
-    };
-    tokio::select! {
-        biased;
-        stop = stop => stop,
-        never = reap_all() => match never {},
-    }
 }
 
 /// Runs the command until it ends or a lock is lost, and releases the locks.
@@ -182,32 +164,17 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
                 end(&mut child, grace).await;
                 return Err(Failure::new(Exit::TimeOver, "the command was stopped after the time of --at-most"));
             }
-            stop = signals.next() => {
-                signal_until = SystemClock.now().saturating_add(grace.max(SIGNAL_EFFECT_MIN));
-                child.forward(stop);
-            }
+            received = signals.next_of_any_kind() => match received {
+                Received::Stop(stop) => {
+                    signal_until = SystemClock.now().saturating_add(grace.max(SIGNAL_EFFECT_MIN));
+                    child.forward(stop);
+                }
+                Received::OnlyForCommand(signal) => child.signal_first_process(signal),
+            },
             change = child.next() => match change {
                 Change::Ended(exit) => {
-                    if !child.has_run() {
-                        guards.cancel_at_least();
-                    }
-                    child.share_interrupt(exit);
-                    if child.is_overdue() && guards.is_held() {
-                        end(&mut child, grace).await;
-                        return Err(Failure::new(Exit::LockLost, RENEWED_TOO_LATE));
-                    }
-                    // A signal may have ended only a shell, and not the work below it.
                     let was_signalled = signals.is_stopping || SystemClock.now() < signal_until;
-                    if (was_signalled || is_by_signal(exit)) && guards.is_held() {
-                        end(&mut child, grace).await;
-                    }
-                    if guards.is_held() {
-                        return Ok(exit);
-                    }
-                    // The watcher may have stopped the command before the timer of `lost` fired. If the command ended
-                    // by itself at this moment, it is not certain that it had the lock until its end.
-                    end(&mut child, grace).await;
-                    return Err(lock_lost());
+                    return conclude(child, exit, guards, grace, was_signalled).await;
                 }
                 Change::Suspended => {
                     child.suspend_with_it();
@@ -221,6 +188,35 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
             () = SystemClock.sleep((left / 2).clamp(LEASE_SENT_EVERY_MIN, LEASE_SENT_EVERY_MAX)) => {}
         }
     }
+}
+
+/// The result after the command has exited. Stops its other processes, unless it has ended by itself with its locks.
+async fn conclude(
+    mut child: Child,
+    exit: Exit,
+    guards: &LockGuards,
+    grace: Duration,
+    was_signalled: bool,
+) -> Result<Exit, Failure> {
+    if !child.has_run() {
+        guards.cancel_at_least();
+    }
+    child.share_interrupt(exit);
+    if child.is_overdue() && guards.is_held() {
+        end(&mut child, grace).await;
+        return Err(Failure::new(Exit::LockLost, RENEWED_TOO_LATE));
+    }
+    // A signal may have ended only a shell, and not the work below it.
+    if (was_signalled || is_by_signal(exit)) && guards.is_held() {
+        end(&mut child, grace).await;
+    }
+    if guards.is_held() {
+        return Ok(exit);
+    }
+    // The watcher may have stopped the command before the timer of `lost` fired. If the command ended
+    // by itself at this moment, it is not certain that it had the lock until its end.
+    end(&mut child, grace).await;
+    Err(lock_lost())
 }
 
 /// Asks the command to stop, and kills it after `grace`. If this process gets no time to do that, the watcher does it a

@@ -7,52 +7,37 @@
 use std::convert::Infallible;
 
 use rustix::process::{Pid, WaitOptions, getpid, wait, waitpid};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 
 use super::group::children;
-use crate::cli::signals::received;
+use crate::cli::signals::{catch, received};
 
-/// Reaps each child that ends, for the time without a command. Process 1 also gets the orphans of `docker exec`.
+/// Makes this process the parent of the orphans of `command`. It does not if `/proc` does not list the command as a
+/// child, because [`reap_except`] could not find the orphans either.
+pub fn adopt(command: Pid) {
+    if children(getpid()).contains(&command) {
+        // If the system refuses this, the orphans go to process 1.
+        #[cfg(target_os = "linux")]
+        let _ = rustix::process::set_child_subreaper(Some(getpid()));
+    }
+}
+
+/// Reaps the children that have ended, except for those whose exit status other code needs.
+pub fn reap_except(awaited: &[u32]) {
+    for child in children(getpid()) {
+        if !awaited.contains(&child.as_raw_pid().unsigned_abs()) {
+            // This fails if tokio has just reaped an earlier watcher.
+            let _ = waitpid(Some(child), WaitOptions::NOHANG);
+        }
+    }
+}
+
+/// Reaps each child that ends, such as an orphan of `docker exec`. Do not use this while a command runs: it would take
+/// the exit status of the command.
 pub async fn reap_all() -> Infallible {
-    let mut ends = signal(SignalKind::child()).ok();
+    let mut ends = catch(SignalKind::child()).ok();
     loop {
         while matches!(wait(WaitOptions::NOHANG), Ok(Some(_))) {}
         received(&mut ends).await;
     }
 }
-
-/// The orphans that this process gets while a command runs.
-pub struct Orphans {
-    /// The children for which other code waits.
-    others: Vec<u32>,
-}
-
-impl Orphans {
-    /// `None` if `/proc` does not list the `command` as a child. This process could not find the orphans either.
-    pub fn adopt(command: Pid, others: Vec<u32>) -> Option<Self> {
-        children(getpid()).contains(&command).then(|| {
-            become_parent_of_orphans();
-            Self { others }
-        })
-    }
-
-    /// Reaps the orphans that have ended. The `own` children are no orphans.
-    pub fn reap(&self, own: [Option<u32>; 2]) {
-        for child in children(getpid()) {
-            let id = child.as_raw_pid().unsigned_abs();
-            if !own.contains(&Some(id)) && !self.others.contains(&id) {
-                // This fails if tokio has just waited for an earlier watcher.
-                let _ = waitpid(Some(child), WaitOptions::NOHANG);
-            }
-        }
-    }
-}
-
-/// If the system refuses this, orphans go to process 1.
-#[cfg(target_os = "linux")]
-fn become_parent_of_orphans() {
-    let _ = rustix::process::set_child_subreaper(Some(getpid()));
-}
-
-#[cfg(not(target_os = "linux"))]
-const fn become_parent_of_orphans() {}
