@@ -103,8 +103,8 @@ pub const fn refuses_our_certificate(error: &Error) -> bool {
     )
 }
 
-/// The common name and the serial of a certificate, for the log. Anybody may have made it, so this uses only the parser
-/// of rustls, and escapes and limits the text.
+/// The common name and the serial of a certificate, for the log. It is not verified, so this uses only the parser of
+/// rustls, and escapes and limits the text.
 pub fn describe_unverified(der: &CertificateDer<'_>) -> String {
     /// The limit of RFC 5280.
     const SERIAL_BYTES_MAX: usize = 20;

@@ -1,4 +1,7 @@
-//! Lets rustls call [`Trust`] during a handshake. It then tells the other side why a certificate is refused.
+//! A verifier that runs [`Trust`] inside the handshake, so that rustls sends an alert with the reason of a refusal.
+//!
+//! rustls calls all verifiers except its own "dangerous". This one leaves out nothing: [`Trust`] runs the verifiers
+//! of rustls, with its node name and the current time, and adds checks.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -11,7 +14,7 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use super::explain::describe_unverified;
 use super::trust::Trust;
 
-/// The verifier of one handshake.
+/// Each handshake has its own, because it keeps the refused certificate for the log.
 pub struct Verifier {
     trust: Arc<Trust>,
     refused_client: OnceLock<String>,
