@@ -47,7 +47,7 @@ const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 const NOT_GRPC: &str = "its reply is not gRPC. If it is a load balancer, it may have no node that passes the health \
                         check. Otherwise check the address";
 
-const TASK_DROPPED: &str = "the task that connects to it has ended early; check the limit of threads of this process";
+const TASK_DROPPED: &str = "the attempt to connect was aborted; this process may be at its limit of threads";
 
 /// The connection to one endpoint, open or not.
 pub struct Connection {
@@ -79,7 +79,7 @@ impl Attempt {
     fn is_over(&self, now: Duration) -> bool {
         match &*self.end.borrow() {
             Some(ended) => ended.result.is_ok() || now >= ended.at + RECONNECT_PAUSE,
-            None => is_dropped(&self.end),
+            None => is_dropped(&self.end) && now >= self.began + RECONNECT_PAUSE,
         }
     }
 }

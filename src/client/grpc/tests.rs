@@ -399,6 +399,7 @@ async fn an_attempt_whose_task_was_dropped_is_repeated() {
     for _ in 0..2 {
         let drop_task = async { drop(manual.attempts.lock().unwrap().pop().expect("a new attempt")) };
         let (result, ()) = tokio::join!(biased; connection.pipeline(), drop_task);
-        assert!(result.is_err_and(|error| error.to_string().contains("the limit of threads")));
+        assert!(result.is_err_and(|error| error.to_string().contains("limit of threads")));
+        *manual.now.lock().unwrap() += Duration::from_secs(1);
     }
 }
