@@ -29,7 +29,7 @@ use tokio::signal::unix::{Signal as Stream, SignalKind};
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
-use crate::cli::signals::{Stop, catch, received};
+use crate::cli::signals::{Received, Stop, catch, received};
 use crate::clock::{Clock, SystemClock};
 use group::{Group, Groups, POLL};
 pub use helper::Lease;
@@ -270,22 +270,22 @@ impl Child {
     }
 
     /// Sends a signal that `kapu` received to the command.
-    pub fn forward(&mut self, stop: Stop) {
+    pub fn forward(&mut self, received: Received) {
         // The watcher learns only of noted groups.
         self.groups.note_all();
-        match stop {
-            // It may only ask for a reload, so the groups are not kept for good.
-            Stop::Hangup => {}
-            Stop::Interrupt | Stop::Terminate | Stop::Quit => self.groups.search_all(),
+        match received {
+            // These may only ask for a reload, so the groups are not kept for good.
+            Received::Stop(Stop::Hangup) | Received::OnlyForCommand(_) => {}
+            Received::Stop(Stop::Interrupt | Stop::Terminate | Stop::Quit) => self.groups.search_all(),
         }
         self.tell_watcher();
-        self.groups.own.signal(stop.signal());
-    }
-
-    /// Sends a signal to the command, but not to the processes that it has started.
-    pub fn signal_first_process(&self, signal: Signal) {
-        // This fails if the command runs as another user.
-        let _ = kill_process(self.groups.own.leader(), signal);
+        match received {
+            Received::Stop(stop) => self.groups.own.signal(stop.signal()),
+            Received::OnlyForCommand(signal) => {
+                // This fails if the command runs as another user.
+                let _ = kill_process(self.groups.own.leader(), signal);
+            }
+        }
     }
 
     /// Forgets the groups that were noted at a signal, because the command has survived it.

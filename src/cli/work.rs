@@ -136,8 +136,9 @@ fn variables(guards: &LockGuards) -> [(&'static str, OsString); 4] {
 /// Waits for the end of the command, forwards signals to it, and stops it if the lock is lost.
 async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, times: Times) -> Result<Exit, Failure> {
     let grace = times.grace;
-    // An end of the command before `signal_until` counts as the effect of a forwarded signal.
-    let (mut warned, mut signal_until) = (false, Duration::ZERO);
+    let mut warned = false;
+    // Before `signal_until`, a forwarded signal may end the command. Before `stop_until`, each end counts as a stop.
+    let (mut signal_until, mut stop_until) = (Duration::ZERO, Duration::ZERO);
     let time_over = SystemClock.sleep(times.at_most.unwrap_or(Duration::MAX));
     tokio::pin!(time_over);
     loop {
@@ -164,16 +165,16 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
                 end(&mut child, grace).await;
                 return Err(Failure::new(Exit::TimeOver, "the command was stopped after the time of --at-most"));
             }
-            received = signals.next_of_any_kind() => match received {
-                Received::Stop(stop) => {
-                    signal_until = SystemClock.now().saturating_add(grace.max(SIGNAL_EFFECT_MIN));
-                    child.forward(stop);
+            received = signals.next_of_any_kind() => {
+                signal_until = SystemClock.now().saturating_add(grace.max(SIGNAL_EFFECT_MIN));
+                if matches!(received, Received::Stop(_)) {
+                    stop_until = signal_until;
                 }
-                Received::OnlyForCommand(signal) => child.signal_first_process(signal),
-            },
+                child.forward(received);
+            }
             change = child.next() => match change {
                 Change::Ended(exit) => {
-                    let was_signalled = signals.is_stopping || SystemClock.now() < signal_until;
+                    let was_signalled = signals.is_stopping || SystemClock.now() < stop_until;
                     return conclude(child, exit, guards, grace, was_signalled).await;
                 }
                 Change::Suspended => {
@@ -213,8 +214,8 @@ async fn conclude(
     if guards.is_held() {
         return Ok(exit);
     }
-    // The watcher may have stopped the command before the timer of `lost` fired. If the command ended
-    // by itself at this moment, it is not certain that it had the lock until its end.
+    // The watcher may have stopped the command before the timer of `lost` fired. If the command ended by itself at
+    // this moment, it is not certain that it had the lock until its end.
     end(&mut child, grace).await;
     Err(lock_lost())
 }

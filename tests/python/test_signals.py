@@ -1,12 +1,13 @@
-"""Which signals stop a node, and how fast."""
+"""Which signals stop a node or a command, and how fast."""
 
 import os
+import shutil
 import signal
 import subprocess
 
 import pytest
 
-from nodes import LONG_MS, TIMEOUT, Cluster, environment, poll
+from nodes import LONG_MS, TIMEOUT, Cluster, environment, poll, running
 
 
 @pytest.fixture(autouse=True)
@@ -66,3 +67,15 @@ def test_kapu_lock_runs_its_command_although_its_parent_blocks_signals(follower,
 
     command = [os.environ["KAPU_BINARY"], "lock", name, "--endpoints", follower.address, "--", "sh", "-c", "exit 7"]
     assert subprocess.run(command, env=environment(), preexec_fn=block, timeout=TIMEOUT).returncode == 7
+
+
+@pytest.mark.skipif(not shutil.which("setsid"), reason="needs util-linux")
+@pytest.mark.parametrize("trap, code, output", [("", 128 + signal.SIGUSR1, b"stopped\n"), ("trap 'exit 0' USR1", 0, b"alive\n")])
+def test_background_work_is_stopped_only_if_sigusr1_has_ended_its_script(follower, name, trap, code, output):
+    work = "trap 'echo stopped; exit' TERM; echo ready; read line <&3; echo alive"
+    script = f'{trap}\nexec 3<&0; setsid sh -c "{work}" & wait'
+    with running("lock", name, "--endpoints", follower.address, "--", "sh", "-c", script) as process:
+        assert process.stdout.readline() == b"ready\n"
+        process.send_signal(signal.SIGUSR1)
+        assert process.wait(TIMEOUT) == code
+        assert process.communicate(b"\n", TIMEOUT)[0] == output

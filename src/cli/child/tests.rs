@@ -60,7 +60,7 @@ async fn a_command_ended_by_a_signal_gives_128_and_its_number() {
 async fn a_signal_is_forwarded() {
     // SIGTERM and not SIGINT: when tests run in the background SIGINT is ignored, and a shell cannot trap it then.
     let mut child = start_ready("trap 'exit 5' TERM; echo ready; while :; do sleep 0.01; done").await;
-    child.forward(Stop::Terminate);
+    child.forward(Received::Stop(Stop::Terminate));
     assert_eq!(child.next().await, Change::Ended(Exit::Command(5)));
 }
 
