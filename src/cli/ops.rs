@@ -309,7 +309,7 @@ pub async fn force_release(args: ForceReleaseArgs, client: &Client, output: Outp
         {
             let left = holder.expires_in_ms as f64 / 1000.0;
             note(format_args!(
-                "the lock stays closed for {left:.1} s, because its old holder may still use it (after --lock-delay, a recovery or a restore). \
+                "the lock stays closed for up to {left:.1} s, because its old holder may still use it (after --lock-delay, a recovery or a restore). \
                  If that holder has stopped, repeat this with --skip-delay"
             ));
         }
