@@ -288,6 +288,13 @@ impl Child {
         }
     }
 
+    /// Notes the groups in other sessions that have lost their parents within the last `time`. Call this after a signal
+    /// that did not pass through `kapu`: for example, Ctrl-C ends `su -c`, but not the work below it.
+    pub fn note_recent_groups(&mut self, time: Duration) {
+        self.groups.note_seen_since(SystemClock.now().saturating_sub(time));
+        self.tell_watcher();
+    }
+
     /// Forgets the groups that were noted at a signal, because the command has survived it.
     pub fn forget_noted_groups(&mut self) {
         if !self.groups.noted().is_empty() {

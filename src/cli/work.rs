@@ -202,6 +202,9 @@ async fn conclude(
     if !child.has_run() {
         guards.cancel_at_least();
     }
+    if is_by_signal(exit) {
+        child.note_recent_groups(SIGNAL_EFFECT_MIN);
+    }
     child.share_interrupt(exit);
     if child.is_overdue() && guards.is_held() {
         end(&mut child, grace).await;

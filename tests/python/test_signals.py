@@ -79,3 +79,18 @@ def test_background_work_is_stopped_only_if_sigusr1_has_ended_its_script(followe
         process.send_signal(signal.SIGUSR1)
         assert process.wait(TIMEOUT) == code
         assert process.communicate(b"\n", TIMEOUT)[0] == output
+
+
+@pytest.mark.skipif(not shutil.which("setsid"), reason="needs util-linux")
+def test_work_in_another_session_ends_with_a_command_that_got_its_signal_directly(follower, name):
+    """Symptom: after Ctrl-C, the work below `su -c` ran beside the next holder."""
+    work = "trap 'echo stopped; exit' TERM; echo \\$PPID; read line; echo alive"
+    script = f'setsid sh -c "{work}"; true'
+    with running("lock", name, "--ttl", "9s", "--endpoints", follower.address, "--", "sh", "-c", script) as process:
+        shell, left = int(process.stdout.readline()), [follower.holder(name)["expires_in_ms"]]
+        # `kapu` looks for new groups several times between two renewals.
+        for _ in range(2):
+            poll(lambda: left.append(follower.holder(name)["expires_in_ms"]) or left[-1] > left[-2] + 1000)
+        os.kill(shell, signal.SIGKILL)
+        assert process.wait(TIMEOUT) == 137
+        assert process.communicate(b"\n", TIMEOUT)[0] == b"stopped\n"

@@ -58,6 +58,8 @@ pub struct Groups {
     descendants: Vec<Group>,
     /// All groups at the recent signals that the command may survive, also those in other sessions.
     noted: Vec<Group>,
+    /// The groups in other sessions, each with the last time at which [`Groups::search`] found it through its parent.
+    last_seen: Vec<(Group, Duration)>,
 }
 
 impl Groups {
@@ -67,6 +69,7 @@ impl Groups {
             own,
             descendants: Vec::new(),
             noted: Vec::new(),
+            last_seen: Vec::new(),
         }
     }
 
@@ -75,9 +78,20 @@ impl Groups {
     }
 
     /// Adds new groups, and forgets those that have ended, because their ids may be used again. A process in another
-    /// session may be about to become a daemon, so its group is not kept.
+    /// session may be about to become a daemon, so its group counts only after [`Groups::note_seen_since`].
     pub fn search(&mut self) {
-        self.search_for(|pid| getsid(Some(for_nix(pid))) == getsid(None));
+        let others = self.search_for(|pid| getsid(Some(for_nix(pid))) == getsid(None));
+        self.last_seen
+            .retain(|(group, _)| !others.contains(group) && !group.has_ended());
+        let now = SystemClock.now();
+        self.last_seen.extend(others.into_iter().map(|group| (group, now)));
+    }
+
+    /// Notes the groups in other sessions that still had their parents at `time` or later.
+    pub fn note_seen_since(&mut self, time: Duration) {
+        for (group, _) in self.last_seen.clone().into_iter().filter(|(_, seen)| *seen >= time) {
+            self.note(group);
+        }
     }
 
     /// The same with groups in other sessions. Call this only when the command is about to end.
@@ -115,19 +129,24 @@ impl Groups {
         }
     }
 
-    fn search_for(&mut self, counts: impl Fn(Pid) -> bool) {
+    /// Adds the new groups whose process `counts`, and returns the other new ones.
+    fn search_for(&mut self, counts: impl Fn(Pid) -> bool) -> Vec<Group> {
         self.descendants.retain(|group| !group.has_ended());
         self.noted.retain(|group| !group.has_ended());
-        let mut parents = processes();
+        let (mut parents, mut others) = (processes(), Vec::new());
         parents.retain(|pid| Group::of(*pid).is_some_and(|group| self.contains(group)));
         let mut seen = BTreeSet::from_iter(parents.iter().map(|pid| pid.as_raw_pid()));
         while let Some(parent) = parents.pop() {
             for child in children(parent).into_iter().filter(|pid| seen.insert(pid.as_raw_pid())) {
                 let new = Group::of(child).filter(|group| for_nix(group.0) != getpgrp() && !self.contains(*group));
-                self.descendants.extend(new.filter(|_| counts(child)));
+                match new {
+                    Some(group) if counts(child) => self.descendants.push(group),
+                    _ => others.extend(new),
+                }
                 parents.push(child);
             }
         }
+        others
     }
 
     fn contains(&self, group: Group) -> bool {

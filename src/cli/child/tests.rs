@@ -121,15 +121,39 @@ async fn a_group_that_the_command_has_started_is_stopped_with_it() {
     assert_work_ends(&format!("exec bash -c 'set -m; true | \"$@\"; true' bash {work}")).await;
 }
 
+/// Symptom: after Ctrl-C, the work below `su -c` ran beside the next holder.
+#[tokio::test]
+async fn work_in_another_session_is_stopped_only_if_it_has_lost_its_parent_recently() {
+    let mut child = start("setsid sh -c 'echo $$; exec sleep 600'; true");
+    let group = group_of_work(&mut child).await;
+    child.track_groups();
+    child.groups.own.signal(Signal::KILL);
+    assert_eq!(child.next().await, Change::Ended(Exit::Signal(9)));
+    child.note_recent_groups(Duration::ZERO);
+    assert_eq!(child.groups.noted(), []);
+    child.note_recent_groups(LONG);
+    stop(&mut child, SHORT).await;
+    assert_ends(group).await;
+}
+
 /// `script` prints the id of a process in another group.
 async fn assert_work_ends(script: &str) {
     let mut child = start(script);
+    let group = group_of_work(&mut child).await;
+    stop(&mut child, SHORT).await;
+    assert_ends(group).await;
+}
+
+async fn group_of_work(child: &mut Child) -> Pid {
     let mut line = String::new();
     let mut stdout = BufReader::new(child.process.stdout.take().unwrap());
     stdout.read_line(&mut line).await.unwrap();
     let group = rustix::process::getpgid(Pid::from_raw(line.trim().parse().unwrap())).unwrap();
     assert_ne!(group, child.groups.own.leader());
-    stop(&mut child, SHORT).await;
+    group
+}
+
+async fn assert_ends(group: Pid) {
     for _ in 0..400 {
         if all_dead(group) {
             return;
