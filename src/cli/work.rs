@@ -14,7 +14,7 @@ use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::holder::describe_process;
 use crate::cli::output::note;
-use crate::cli::signals::{Received, Signals, Stop};
+use crate::cli::signals::{Signals, Stop};
 use crate::client::{LockGuard, LockGuards};
 use crate::clock::{Clock as _, SUSPEND_CHECK, SystemClock};
 
@@ -136,9 +136,8 @@ fn variables(guards: &LockGuards) -> [(&'static str, OsString); 4] {
 /// Waits for the end of the command, forwards signals to it, and stops it if the lock is lost.
 async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, times: Times) -> Result<Exit, Failure> {
     let grace = times.grace;
-    let mut warned = false;
-    // Before `signal_until`, a forwarded signal may end the command. Before `stop_until`, each end counts as a stop.
-    let (mut signal_until, mut stop_until) = (Duration::ZERO, Duration::ZERO);
+    // An end of the command before `signal_until` counts as the effect of a forwarded signal.
+    let (mut warned, mut signal_until) = (false, Duration::ZERO);
     let time_over = SystemClock.sleep(times.at_most.unwrap_or(Duration::MAX));
     tokio::pin!(time_over);
     loop {
@@ -167,14 +166,11 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
             }
             received = signals.next_of_any_kind() => {
                 signal_until = SystemClock.now().saturating_add(grace.max(SIGNAL_EFFECT_MIN));
-                if matches!(received, Received::Stop(_)) {
-                    stop_until = signal_until;
-                }
                 child.forward(received);
             }
             change = child.next() => match change {
                 Change::Ended(exit) => {
-                    let was_signalled = signals.is_stopping || SystemClock.now() < stop_until;
+                    let was_signalled = signals.is_stopping || SystemClock.now() < signal_until;
                     return conclude(child, exit, guards, grace, was_signalled).await;
                 }
                 Change::Suspended => {

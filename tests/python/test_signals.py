@@ -70,15 +70,16 @@ def test_kapu_lock_runs_its_command_although_its_parent_blocks_signals(follower,
 
 
 @pytest.mark.skipif(not shutil.which("setsid"), reason="needs util-linux")
-@pytest.mark.parametrize("trap, code, output", [("", 128 + signal.SIGUSR1, b"stopped\n"), ("trap 'exit 0' USR1", 0, b"alive\n")])
-def test_background_work_is_stopped_only_if_sigusr1_has_ended_its_script(follower, name, trap, code, output):
+@pytest.mark.parametrize("trap, code", [("", 128 + signal.SIGUSR1), ("trap 'exit 0' USR1", 0)])
+def test_background_work_is_stopped_if_sigusr1_has_ended_its_script(follower, name, trap, code):
+    """Symptom: the signal interrupted the `wait` of a script, and its server ran beside the next holder."""
     work = "trap 'echo stopped; exit' TERM; echo ready; read line <&3; echo alive"
     script = f'{trap}\nexec 3<&0; setsid sh -c "{work}" & wait'
     with running("lock", name, "--endpoints", follower.address, "--", "sh", "-c", script) as process:
         assert process.stdout.readline() == b"ready\n"
         process.send_signal(signal.SIGUSR1)
         assert process.wait(TIMEOUT) == code
-        assert process.communicate(b"\n", TIMEOUT)[0] == output
+        assert process.communicate(b"\n", TIMEOUT)[0] == b"stopped\n"
 
 
 @pytest.mark.skipif(not shutil.which("setsid"), reason="needs util-linux")
