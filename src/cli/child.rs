@@ -291,7 +291,7 @@ impl Child {
     /// Notes the groups in other sessions that have lost their parents within the last `time`. Call this after a signal
     /// that did not pass through `kapu`: for example, Ctrl-C ends `su -c`, but not the work below it.
     pub fn note_recent_groups(&mut self, time: Duration) {
-        self.groups.note_seen_since(SystemClock.now().saturating_sub(time));
+        self.groups.note_with_parent_at(SystemClock.now().saturating_sub(time));
         self.tell_watcher();
     }
 

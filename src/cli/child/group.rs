@@ -58,8 +58,8 @@ pub struct Groups {
     descendants: Vec<Group>,
     /// All groups at the recent signals that the command may survive, also those in other sessions.
     noted: Vec<Group>,
-    /// The groups in other sessions, each with the last time at which [`Groups::search`] found it through its parent.
-    last_seen: Vec<(Group, Duration)>,
+    /// The groups in other sessions, each with the time of the first search that could not reach it through a parent.
+    in_other_sessions: Vec<(Group, Option<Duration>)>,
 }
 
 impl Groups {
@@ -69,7 +69,7 @@ impl Groups {
             own,
             descendants: Vec::new(),
             noted: Vec::new(),
-            last_seen: Vec::new(),
+            in_other_sessions: Vec::new(),
         }
     }
 
@@ -78,19 +78,23 @@ impl Groups {
     }
 
     /// Adds new groups, and forgets those that have ended, because their ids may be used again. A process in another
-    /// session may be about to become a daemon, so its group counts only after [`Groups::note_seen_since`].
+    /// session may be about to become a daemon, so its group counts only after [`Groups::note_with_parent_at`].
     pub fn search(&mut self) {
-        let others = self.search_for(|pid| getsid(Some(for_nix(pid))) == getsid(None));
-        self.last_seen
-            .retain(|(group, _)| !others.contains(group) && !group.has_ended());
-        let now = SystemClock.now();
-        self.last_seen.extend(others.into_iter().map(|group| (group, now)));
+        let found = self.search_for(|pid| getsid(Some(for_nix(pid))) == getsid(None));
+        let others = &mut self.in_other_sessions;
+        others.retain(|(group, _)| !found.contains(group) && !group.has_ended());
+        for (_, lost_at) in &mut *others {
+            lost_at.get_or_insert_with(|| SystemClock.now());
+        }
+        others.extend(found.into_iter().map(|group| (group, None)));
     }
 
-    /// Notes the groups in other sessions that still had their parents at `time` or later.
-    pub fn note_seen_since(&mut self, time: Duration) {
-        for (group, _) in self.last_seen.clone().into_iter().filter(|(_, seen)| *seen >= time) {
-            self.note(group);
+    /// Notes the groups in other sessions that may still have had their parents at `time`.
+    pub fn note_with_parent_at(&mut self, time: Duration) {
+        for (group, lost_at) in self.in_other_sessions.clone() {
+            if lost_at.is_none_or(|lost_at| lost_at >= time) {
+                self.note(group);
+            }
         }
     }
 

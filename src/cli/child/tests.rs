@@ -129,7 +129,11 @@ async fn work_in_another_session_is_stopped_only_if_it_has_lost_its_parent_recen
     child.track_groups();
     child.groups.own.signal(Signal::KILL);
     assert_eq!(child.next().await, Change::Ended(Exit::Signal(9)));
-    child.note_recent_groups(Duration::ZERO);
+    let mut after_stall = child.groups.clone();
+    after_stall.note_with_parent_at(Duration::MAX);
+    assert_eq!(after_stall.noted(), [Group::new(group)], "no search has missed it yet");
+    child.track_groups();
+    child.groups.note_with_parent_at(Duration::MAX);
     assert_eq!(child.groups.noted(), []);
     child.note_recent_groups(LONG);
     stop(&mut child, SHORT).await;
