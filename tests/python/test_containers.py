@@ -76,7 +76,7 @@ def test_orphans_do_not_use_up_the_process_ids(follower, name):
 def test_the_command_gets_the_signal_with_which_its_image_is_stopped(follower, name, command):
     """Its child gets only the last signal: the others would end it."""
     traps = "trap 'echo one' USR1; trap 'echo two' USR2; trap 'kill $!; wait $!; exit $?' QUIT"
-    script = f"trap '' QUIT; sleep 3600 & {traps}; echo ready; while :; do sleep 0.02; done"
+    script = f"ulimit -c 0; trap '' QUIT; sleep 3600 & {traps}; echo ready; while :; do sleep 0.02; done"
     with in_container(follower, command, name, "--", "sh", "-c", script) as (process, pid):
         for line, number in ("ready", signal.SIGUSR1), ("one", signal.SIGUSR2), ("two", signal.SIGQUIT):
             assert next_line(process) == line
