@@ -162,7 +162,7 @@ impl Retry {
         now: Duration,
         rng: &mut impl Rng,
     ) -> Next {
-        // Such an attempt shows no overload, and must not hide the earlier reason.
+        // Such an attempt says nothing about the node, and must not hide the earlier reason.
         if self.had_no_time_to_send(&error, now) {
             return Next::GiveUp;
         }
@@ -203,7 +203,8 @@ impl Retry {
     /// Whether the attempt began in the last tenth of the timeout, and was not sent before its end.
     fn had_no_time_to_send(&self, error: &CallError, now: Duration) -> bool {
         let began_late = self.deadline().saturating_sub(self.attempt_start) < self.timeout / 10;
-        began_late && now >= self.deadline() && matches!(error, CallError::QueueFull { .. })
+        let is_unsent = matches!(error, CallError::QueueFull { .. } | CallError::Unreachable { .. });
+        began_late && now >= self.deadline() && is_unsent
     }
 
     /// Whether the attempt that has failed at `now` needed more time.

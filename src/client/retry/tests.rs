@@ -270,3 +270,18 @@ fn a_last_attempt_without_time_does_not_report_overload() {
         );
     }
 }
+
+/// Symptom: "the timeout ended before a connection was open" hid that the certificate of a load balancer was wrong.
+#[test]
+fn a_last_attempt_without_time_to_connect_keeps_the_earlier_reason() {
+    let unreachable = |reason: &str| CallError::Unreachable {
+        endpoint: "a:1".to_owned(),
+        reason: reason.to_owned(),
+    };
+    for (begin, expected) in [(ms(8000), "no connection"), (ms(9990), "wrong name")] {
+        let (mut retry, mut rng) = (retry(&query()), rng(1, "test"));
+        retry.failed("a:1", unreachable("wrong name"), false, begin, &mut rng);
+        retry.failed("a:1", unreachable("no connection"), false, ms(10_000), &mut rng);
+        assert!(retry.into_error("a:1").to_string().contains(expected));
+    }
+}
