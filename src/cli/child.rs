@@ -7,7 +7,7 @@
 //!
 //! Two things are not supported on purpose. When the command ends by itself, `kapu` does not wait for the background
 //! processes that it leaves behind. And a daemon is not found: a process in another session whose parent has ended.
-//! The exception is a daemon that an inner `kapu lock` has adopted ([`orphans`]).
+//! The exception is a daemon that an inner `kapu lock` has adopted; see `orphans.rs`.
 
 mod group;
 pub mod helper;
