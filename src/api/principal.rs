@@ -48,10 +48,11 @@ impl Principal {
     pub fn authorize_backup(&self) -> Result<(), Denied> {
         let Self::Client(client) = self else { return Ok(()) };
         let access = client.access()?;
-        match access.is_admin || access.allows(Permission::See, "") {
-            true => Ok(()),
-            false => Err(access.lacks("for a backup; give it `see` with the empty prefix, or `admin`")),
+        if access.is_admin {
+            return Ok(());
         }
+        require_prefix(&access, "")
+            .map_err(|_| access.lacks("for a backup; give it `see` with the empty prefix, or `admin`"))
     }
 
     /// Checks the permission `use` for one lock.
