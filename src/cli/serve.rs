@@ -24,6 +24,7 @@ use futures_util::FutureExt as _;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::cli::child::reap_all;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{note, print};
 use crate::cli::restore::refuse_unfinished_restore;
@@ -202,6 +203,8 @@ async fn serve(config: ServeConfig, mut signals: Signals, with_parent: bool) -> 
         failure = &mut failed => ended(failure),
         failure = rivals => Err(failure),
         never = start::settle(&node, &config, &credentials) => match never {},
+        // In a container, a probe that times out leaves its processes to the node.
+        never = reap_all() => match never {},
         _ = signals.next() => Ok(Exit::Yes),
         () = parent_gone => Ok(Exit::Yes),
     };

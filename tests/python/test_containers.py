@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from nodes import LONG_MS, TIMEOUT, environment, poll
+from nodes import LONG_MS, TIMEOUT, environment, free_address, poll
 
 CONTAINER = ["unshare", "--map-root-user", "--pid", "--fork", "--mount-proc", "--kill-child"]
 # It waits only for its own child, as a `docker exec` beside `sleep infinity` does.
@@ -30,6 +30,12 @@ def children(pid):
 def next_line(process):
     assert select.select([process.stdout], [], [], TIMEOUT)[0]
     return process.stdout.readline().strip()
+
+
+def leave_orphan(pid):
+    """Starts a process in the container of `pid`, whose parent ends first."""
+    enter = ["nsenter", f"--target={pid}", "--user", "--pid", "--preserve-credentials"]
+    subprocess.run([*enter, "sh", "-c", "sleep 0.01 &"], check=True)
 
 
 def with_default_signals():
@@ -101,11 +107,26 @@ def test_a_waiter_reaps_orphans_and_ignores_the_signals_for_its_command(follower
     with in_container(follower, *command, name, "--", "sh", "-c", "exit 7") as (process, pid):
         poll(lambda: follower.waiters(name))
         os.kill(pid, signal.SIGUSR1)
-        enter = ["nsenter", f"--target={pid}", "--user", "--pid", "--preserve-credentials"]
-        subprocess.run([*enter, "sh", "-c", "sleep 0.01 &"], check=True)
+        leave_orphan(pid)
         poll(lambda: not children(pid))
         follower.post("/v1/unlock", resource=name, owner="other")
         assert process.wait(TIMEOUT) == 7
+
+
+def test_a_node_reaps_the_orphans_of_probes(follower, tmp_path):
+    with in_container(follower, "serve", "--data-dir", tmp_path, "--listen", free_address()) as (process, pid):
+        assert next_line(process)
+        leave_orphan(pid)
+        poll(lambda: not children(pid))
+
+
+def test_a_local_cluster_says_that_loopback_is_down():
+    """Symptom: in a sandbox without a network, `kapu dev` waited for 30 s, and did not name the cause."""
+    command = [*CONTAINER, "--net", os.environ["KAPU_BINARY"], "dev", "--", "true"]
+    if subprocess.run([*CONTAINER, "--net", "true"]).returncode != 0:
+        pytest.skip("cannot create a network namespace here")
+    result = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=TIMEOUT)
+    assert result.returncode == 1 and "ip link set lo up" in result.stderr, result.stderr
 
 
 def test_a_watch_ends_at_sigterm(follower, name):

@@ -1,7 +1,8 @@
 //! Free ports of this machine.
 
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::time::Duration;
 
 /// Returns `count` different loopback addresses with free ports. Another process may take a port before it is used.
 ///
@@ -13,16 +14,27 @@ pub fn free_addresses(count: usize) -> io::Result<Vec<String>> {
         .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
         .collect::<io::Result<_>>()
         .map_err(|error| io::Error::new(error.kind(), format!("cannot listen at 127.0.0.1: {error}")))?;
+    listeners.first().map_or(Ok(()), check_reachable)?;
     listeners
         .iter()
         .map(|listener| Ok(listener.local_addr()?.to_string()))
         .collect()
 }
 
+/// Linux lets a process listen at the loopback address even if that interface is down, as it is in a new sandbox.
+fn check_reachable(listener: &TcpListener) -> io::Result<()> {
+    match TcpStream::connect_timeout(&listener.local_addr()?, Duration::from_secs(1)) {
+        Err(error) if error.kind() == io::ErrorKind::NetworkUnreachable => Err(io::Error::new(
+            error.kind(),
+            "127.0.0.1 is unreachable, so the loopback interface is probably down; run `ip link set lo up`",
+        )),
+        _ => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-    use std::time::Duration;
 
     use super::*;
     use crate::clock::{Clock as _, SystemClock};
