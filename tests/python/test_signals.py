@@ -95,3 +95,18 @@ def test_work_in_another_session_ends_with_a_command_that_got_its_signal_directl
         os.kill(shell, signal.SIGKILL)
         assert process.wait(TIMEOUT) == 137
         assert process.communicate(b"\n", TIMEOUT)[0] == b"stopped\n"
+
+
+@pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")
+def test_many_groups_and_signals_do_not_delay_the_end_after_kapu_is_killed(follower, name):
+    """Symptom: the watcher searched all processes for each message, so the command outlived its lease."""
+    jobs = "set -m; exec 3<&0; for job in $(seq 200); do cat <&3 >/dev/null & done"
+    script = f"trap 'echo reloaded' USR1; {jobs}; echo ready; until wait; do :; done"
+    with running("lock", name, "--ttl", "15s", "--endpoints", follower.address, "--", "bash", "-c", script) as process:
+        assert process.stdout.readline() == b"ready\n"
+        for _ in range(12):
+            process.send_signal(signal.SIGUSR1)
+            assert process.stdout.readline() == b"reloaded\n"
+        process.kill()
+        assert process.stdout.read() == b""
+        assert follower.holder(name) is not None

@@ -23,7 +23,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, getpid, getppid, kill_process};
 use tokio::process::{Child, Command};
 
-use super::group::{Group, Groups};
+use super::group::{Group, Groups, POLL};
 use super::not_started;
 use super::terminal::Terminal;
 use crate::cli::exit::{Exit, Failure};
@@ -202,9 +202,13 @@ impl Message {
 /// Normally the parent ends its command when the lease has ended. It cannot do so while it is suspended or gets no CPU
 /// time.
 fn wait_for_end(pipe: impl AsFd, groups: &mut Groups) -> Duration {
-    let mut lease = None::<Lease>;
+    let (mut lease, mut search_at) = (None::<Lease>, Duration::ZERO);
     loop {
-        groups.search();
+        // With hundreds of groups, a search for each message would delay the end by many seconds.
+        if SystemClock.now() >= search_at {
+            groups.search();
+            search_at = SystemClock.now() + POLL;
+        }
         let left = lease.map(|lease| lease.until.saturating_sub(SystemClock.now_with_suspend()));
         let timeout = left.and_then(|left| Timespec::try_from(left.min(SUSPEND_CHECK)).ok());
         let is_ready = poll(&mut [PollFd::new(&pipe, PollFlags::IN)], timeout.as_ref()).unwrap_or(0) > 0;
