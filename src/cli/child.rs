@@ -6,8 +6,8 @@
 //! until the lock is lost, a watcher process ends the group ([`helper`]).
 //!
 //! Two things are not supported on purpose. When the command ends by itself, `kapu` does not wait for the background
-//! processes that it leaves behind. And a daemon is not found: a process in another session whose parent has ended.
-//! The exception is a daemon that an inner `kapu lock` has adopted; see `orphans.rs`.
+//! processes that it leaves behind. And a daemon is not found: a process in another session whose parent has ended
+//! some seconds ago. The exception is a daemon that an inner `kapu lock` has adopted; see `orphans.rs`.
 
 mod group;
 pub mod helper;
@@ -31,6 +31,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
 use crate::cli::signals::{Received, Stop, catch, received};
 use crate::clock::{Clock, SystemClock};
+pub use group::SIGNAL_EFFECT_MIN;
 use group::{Group, Groups, POLL};
 pub use helper::Lease;
 use helper::Message;
@@ -286,13 +287,6 @@ impl Child {
                 let _ = kill_process(self.groups.own.leader(), signal);
             }
         }
-    }
-
-    /// Notes the groups in other sessions that have lost their parents within the last `time`. Call this after a signal
-    /// that did not pass through `kapu`: for example, Ctrl-C ends `su -c`, but not the work below it.
-    pub fn note_recent_groups(&mut self, time: Duration) {
-        self.groups.note_with_parent_at(SystemClock.now().saturating_sub(time));
-        self.tell_watcher();
     }
 
     /// Forgets the groups that were noted at a signal, because the command has survived it.

@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use std::future::pending;
 use std::time::Duration;
 
-use crate::cli::child::{Change, Child, Lease};
+use crate::cli::child::{Change, Child, Lease, SIGNAL_EFFECT_MIN};
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::holder::describe_process;
@@ -22,8 +22,6 @@ use crate::clock::{Clock as _, SUSPEND_CHECK, SystemClock};
 const LEASE_SENT_EVERY_MIN: Duration = Duration::from_millis(10);
 /// The maximum interval.
 const LEASE_SENT_EVERY_MAX: Duration = SUSPEND_CHECK;
-/// A command that ends within this time after a signal was ended by it, also if --grace is shorter.
-const SIGNAL_EFFECT_MIN: Duration = Duration::from_secs(5);
 /// The error after the watcher has stopped the command. That may exit with 0 although its work is incomplete.
 const RENEWED_TOO_LATE: &str =
     "the command was stopped, because its lease was renewed too late; if that repeats, choose a longer --ttl";
@@ -197,9 +195,6 @@ async fn conclude(
 ) -> Result<Exit, Failure> {
     if !child.has_run() {
         guards.cancel_at_least();
-    }
-    if is_by_signal(exit) {
-        child.note_recent_groups(SIGNAL_EFFECT_MIN);
     }
     child.share_interrupt(exit);
     if child.is_overdue() && guards.is_held() {

@@ -1,6 +1,7 @@
 """Which signals stop a node or a command, and how fast."""
 
 import os
+import select
 import shutil
 import signal
 import subprocess
@@ -82,16 +83,21 @@ def test_background_work_is_stopped_if_sigusr1_has_ended_its_script(follower, na
         assert process.communicate(b"\n", TIMEOUT)[0] == b"stopped\n"
 
 
+def await_search(node, name):
+    """`kapu` and its watcher look for new groups several times between two renewals of a lease of 9 s."""
+    left = [node.holder(name)["expires_in_ms"]]
+    for _ in range(2):
+        poll(lambda: left.append(node.holder(name)["expires_in_ms"]) or left[-1] > left[-2] + 1000)
+
+
 @pytest.mark.skipif(not shutil.which("setsid"), reason="needs util-linux")
 def test_work_in_another_session_ends_with_a_command_that_got_its_signal_directly(follower, name):
     """Symptom: after Ctrl-C, the work below `su -c` ran beside the next holder."""
     work = "trap 'echo stopped; exit' TERM; echo \\$PPID; read line; echo alive"
     script = f'setsid sh -c "{work}"; true'
     with running("lock", name, "--ttl", "9s", "--endpoints", follower.address, "--", "sh", "-c", script) as process:
-        shell, left = int(process.stdout.readline()), [follower.holder(name)["expires_in_ms"]]
-        # `kapu` looks for new groups several times between two renewals.
-        for _ in range(2):
-            poll(lambda: left.append(follower.holder(name)["expires_in_ms"]) or left[-1] > left[-2] + 1000)
+        shell = int(process.stdout.readline())
+        await_search(follower, name)
         os.kill(shell, signal.SIGKILL)
         assert process.wait(TIMEOUT) == 137
         assert process.communicate(b"\n", TIMEOUT)[0] == b"stopped\n"
@@ -110,3 +116,18 @@ def test_many_groups_and_signals_do_not_delay_the_end_after_kapu_is_killed(follo
         process.kill()
         assert process.stdout.read() == b""
         assert follower.holder(name) is not None
+
+
+@pytest.mark.skipif(not shutil.which("setsid"), reason="needs util-linux")
+def test_work_in_another_session_ends_if_kapu_is_killed_soon_after_its_parent(follower, name):
+    """Symptom: Ctrl-C ended `su -c`, `kapu` was killed while the script cleaned up, and the work continued."""
+    work = "trap 'echo stopped; exit' TERM; echo \\$PPID; read line; echo alive"
+    script = f'setsid -fw sh -c "{work}"; echo cleaning; read line'
+    with running("lock", name, "--ttl", "9s", "--endpoints", follower.address, "--", "sh", "-c", script) as process:
+        parent = int(process.stdout.readline())
+        await_search(follower, name)
+        os.kill(parent, signal.SIGKILL)
+        assert process.stdout.readline() == b"cleaning\n"
+        process.kill()
+        assert select.select([process.stdout], [], [], TIMEOUT)[0]
+        assert process.stdout.readline() == b"stopped\n"

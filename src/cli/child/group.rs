@@ -12,6 +12,9 @@ use crate::clock::{Clock, SystemClock};
 /// How often to check whether a group has ended: the kernel does not report it.
 pub const POLL: Duration = Duration::from_millis(20);
 
+/// A command that ends within this time after a signal was ended by it, also if --grace is shorter.
+pub const SIGNAL_EFFECT_MIN: Duration = Duration::from_secs(5);
+
 /// A process group, identified by its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Group(Pid);
@@ -78,7 +81,7 @@ impl Groups {
     }
 
     /// Adds new groups, and forgets those that have ended, because their ids may be used again. A process in another
-    /// session may be about to become a daemon, so its group counts only after [`Groups::note_with_parent_at`].
+    /// session may be about to become a daemon, so its group is kept apart.
     pub fn search(&mut self) {
         let found = self.search_for(|pid| getsid(Some(for_nix(pid))) == getsid(None));
         let others = &mut self.in_other_sessions;
@@ -98,7 +101,7 @@ impl Groups {
         }
     }
 
-    /// The same with groups in other sessions. Call this only when the command is about to end.
+    /// Like [`Groups::search`], with the groups in other sessions. Call this only when the command is about to end.
     pub fn search_all(&mut self) {
         self.search_for(|_| true);
     }
@@ -157,8 +160,11 @@ impl Groups {
         self.all().any(|known| known == group)
     }
 
-    /// Sends a signal to all groups, also to those in other sessions that still have their parents, or were noted.
+    /// Sends a signal to all groups, also to those in other sessions that were noted, or had their parents within the
+    /// last [`SIGNAL_EFFECT_MIN`].
     pub fn signal(&mut self, signal: Signal) {
+        // A signal may not have passed through `kapu`. For example, Ctrl-C ends `su -c`, but not the work below it.
+        self.note_with_parent_at(SystemClock.now().saturating_sub(SIGNAL_EFFECT_MIN));
         self.include_noted();
         self.search_all();
         self.all().for_each(|group| group.signal(signal));

@@ -135,7 +135,6 @@ async fn work_in_another_session_is_stopped_only_if_it_has_lost_its_parent_recen
     child.track_groups();
     child.groups.note_with_parent_at(Duration::MAX);
     assert_eq!(child.groups.noted(), []);
-    child.note_recent_groups(LONG);
     stop(&mut child, SHORT).await;
     assert_ends(group).await;
 }
