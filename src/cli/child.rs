@@ -289,6 +289,11 @@ impl Child {
         }
     }
 
+    /// Whether the first process of the command still runs.
+    pub fn is_running(&mut self) -> bool {
+        matches!(self.process.try_wait(), Ok(None))
+    }
+
     /// Forgets the groups that were noted at a signal, because the command has survived it.
     pub fn forget_noted_groups(&mut self) {
         if !self.groups.noted().is_empty() {
@@ -328,7 +333,7 @@ impl Child {
     async fn wait_until(&mut self, is_done: fn(&Groups) -> bool) {
         loop {
             // A process belongs to its group until its parent has waited for it.
-            let is_running = matches!(self.process.try_wait(), Ok(None));
+            let is_running = self.is_running();
             self.reap_orphans();
             if !is_running && is_done(&self.groups) {
                 return;

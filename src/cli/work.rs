@@ -134,8 +134,8 @@ fn variables(guards: &LockGuards) -> [(&'static str, OsString); 4] {
 /// Waits for the end of the command, forwards signals to it, and stops it if the lock is lost.
 async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, times: Times) -> Result<Exit, Failure> {
     let grace = times.grace;
-    // An end of the command before `signal_until` counts as the effect of a forwarded signal.
-    let (mut warned, mut signal_until) = (false, Duration::ZERO);
+    // An end of the command is the effect of a forwarded signal, until it was seen to run after `signal_until`.
+    let (mut warned, mut signal_until) = (false, None);
     let time_over = SystemClock.sleep(times.at_most.unwrap_or(Duration::MAX));
     tokio::pin!(time_over);
     loop {
@@ -143,7 +143,8 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
             warn(guards, &mut warned);
         }
         child.track_groups();
-        if SystemClock.now() >= signal_until {
+        if signal_until.is_some_and(|until| SystemClock.now() >= until) && child.is_running() {
+            signal_until = None;
             child.forget_noted_groups();
         }
         let left = guards.expires_in();
@@ -163,12 +164,12 @@ async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, ti
                 return Err(Failure::new(Exit::TimeOver, "the command was stopped after the time of --at-most"));
             }
             received = signals.next_of_any_kind() => {
-                signal_until = SystemClock.now().saturating_add(grace.max(SIGNAL_EFFECT_MIN));
+                signal_until = Some(SystemClock.now().saturating_add(grace.max(SIGNAL_EFFECT_MIN)));
                 child.forward(received);
             }
             change = child.next() => match change {
                 Change::Ended(exit) => {
-                    let was_signalled = signals.is_stopping || SystemClock.now() < signal_until;
+                    let was_signalled = signals.is_stopping || signal_until.is_some();
                     return conclude(child, exit, guards, grace, was_signalled).await;
                 }
                 Change::Suspended => {

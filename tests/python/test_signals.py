@@ -131,3 +131,20 @@ def test_work_in_another_session_ends_if_kapu_is_killed_soon_after_its_parent(fo
         process.kill()
         assert select.select([process.stdout], [], [], TIMEOUT)[0]
         assert process.stdout.readline() == b"stopped\n"
+
+
+def test_a_stall_of_kapu_does_not_hide_that_a_signal_has_ended_the_script(follower, name):
+    """Symptom: `kapu` saw the end too late to connect it with SIGUSR1, and left the background work running."""
+    work = "trap 'echo stopped; exit' TERM; echo ready; while sleep 1; do :; done"
+    script = f"trap 'echo reloading; read line; exit 1' USR1; sh -c \"{work}\" & wait"
+    with running("lock", name, "--ttl", "60s", "--endpoints", follower.address, "--", "sh", "-c", script) as process:
+        assert process.stdout.readline() == b"ready\n"
+        process.send_signal(signal.SIGUSR1)
+        assert process.stdout.readline() == b"reloading\n"
+        process.send_signal(signal.SIGSTOP)
+        process.stdin.close()
+        left = follower.holder(name)["expires_in_ms"]
+        poll(lambda: follower.holder(name)["expires_in_ms"] < left - 5500)
+        process.send_signal(signal.SIGCONT)
+        assert process.wait(TIMEOUT) == 1
+        assert select.select([process.stdout], [], [], 0)[0] and process.stdout.readline() == b"stopped\n"
