@@ -203,10 +203,14 @@ fn catch_unless_ignored(signal: Signal) -> Result<Option<Stream>, Failure> {
 }
 
 /// Linux drops a signal for process 1 of a container if it has no handler. So there, this starts a thread that exits at
-/// SIGINT and SIGTERM. Call it before another thread is started, and not together with [`Signals`].
+/// a signal to stop. Call it before another thread is started, and not together with [`Signals`].
 pub fn exit_at_signal_if_init() {
-    let stops = SigSet::from_iter([Signal::SIGINT, Signal::SIGTERM]);
-    if !rustix::process::getpid().is_init() || stops.thread_block().is_err() {
+    if !rustix::process::getpid().is_init() {
+        return;
+    }
+    let hangup = (is_ignored(Signal::SIGHUP) == Some(false)).then_some(Signal::SIGHUP);
+    let stops: SigSet = [Signal::SIGINT, Signal::SIGTERM].into_iter().chain(hangup).collect();
+    if stops.thread_block().is_err() {
         return;
     }
     let exit_at_signal = move || {

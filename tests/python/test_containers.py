@@ -39,8 +39,8 @@ def leave_orphan(pid):
 
 
 def with_default_signals():
-    """A shell starts its background jobs with these ignored."""
-    for number in signal.SIGINT, signal.SIGQUIT:
+    """A shell starts its background jobs with the first two ignored, and `nohup` ignores the third."""
+    for number in signal.SIGINT, signal.SIGQUIT, signal.SIGHUP:
         signal.signal(number, signal.SIG_DFL)
 
 
@@ -129,13 +129,14 @@ def test_a_local_cluster_says_that_loopback_is_down():
     assert result.returncode == 1 and "ip link set lo up" in result.stderr, result.stderr
 
 
-def test_a_watch_ends_at_sigterm(follower, name):
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+def test_a_watch_ends_at_a_signal(follower, name, number):
     with in_container(follower, "watch", name) as (process, pid):
         # Before the start of `kapu`, the signal has no effect.
-        poll(lambda: process.poll() is not None or kill_if_present(pid))
-        assert process.returncode == 143
+        poll(lambda: process.poll() is not None or kill_if_present(pid, number))
+        assert process.returncode == 128 + number
 
 
-def kill_if_present(pid):
+def kill_if_present(pid, number):
     with contextlib.suppress(ProcessLookupError):
-        os.kill(pid, signal.SIGTERM)
+        os.kill(pid, number)
