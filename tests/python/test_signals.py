@@ -135,7 +135,7 @@ def test_work_in_another_session_ends_if_kapu_is_killed_soon_after_its_parent(fo
 
 def test_a_stall_of_kapu_does_not_hide_that_a_signal_has_ended_the_script(follower, name):
     """Symptom: `kapu` saw the end too late to connect it with SIGUSR1, and left the background work running."""
-    work = "trap 'echo stopped; exit' TERM; echo ready; while sleep 1; do :; done"
+    work = "trap 'echo stopped; exit' TERM; echo ready; sleep 100; true"
     script = f"trap 'echo reloading; read line; exit 1' USR1; sh -c \"{work}\" & wait"
     with running("lock", name, "--ttl", "60s", "--endpoints", follower.address, "--", "sh", "-c", script) as process:
         assert process.stdout.readline() == b"ready\n"
