@@ -27,6 +27,16 @@ fn the_leader_is_found_once_and_then_used_directly() {
     assert!(executor.world.now() < ms(10), "the hint was followed without a pause");
 }
 
+/// Symptom: with 1,000 partitions, each start of a client read 390 KB, and failed on a slow link.
+#[test]
+fn a_client_finds_its_cluster_without_the_list_of_partitions() {
+    let (mut executor, cluster, client) = setup();
+    executor
+        .block_on(async move { client.request(get("a")).await })
+        .unwrap();
+    assert_eq!(cluster.lock().full_statuses, 0);
+}
+
 #[test]
 fn a_leader_that_was_not_among_the_endpoints_is_found() {
     let (mut executor, cluster, _) = setup();

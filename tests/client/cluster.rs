@@ -72,6 +72,8 @@ pub struct State {
     pub revision: u64,
     /// All attempts: the endpoint and the request.
     pub attempts: Vec<(String, Request)>,
+    /// The number of requests for a status with all partitions.
+    pub full_statuses: usize,
     /// The replies to the next watches that wait for events. Later ones get no events.
     pub watch_replies: VecDeque<Result<Outcome, RequestError>>,
     table: Table,
@@ -111,6 +113,7 @@ impl Cluster {
             members: vec![0, 1, 2],
             revision: 1,
             attempts: Vec::new(),
+            full_statuses: 0,
             watch_replies: VecDeque::new(),
             table: Table::default(),
             commands: 0,
@@ -394,6 +397,19 @@ fn partitions(leaders: &[Option<usize>]) -> Vec<PartitionStatus> {
 
 impl AdminCaller for Cluster {
     fn status(&self, endpoint: &str, timeout: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
+        self.lock().full_statuses += 1;
+        self.read_status(endpoint, timeout)
+    }
+
+    fn brief_status(&self, endpoint: &str, timeout: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
+        let status = self.read_status(endpoint, timeout);
+        let partitions = Vec::new();
+        Box::pin(async move { status.await.map(|status| NodeStatus { partitions, ..status }) })
+    }
+}
+
+impl Cluster {
+    fn read_status(&self, endpoint: &str, timeout: Duration) -> BoxFuture<'static, Result<NodeStatus, CallError>> {
         let (endpoint, cluster, timer) = (endpoint.to_owned(), self.clone(), self.world.sleep(timeout));
         Box::pin(async move {
             let node = Self::node(&endpoint).unwrap();

@@ -11,6 +11,7 @@ use super::{Client, lock};
 use crate::admin::ADMIN_TIMEOUT_MAX;
 use crate::client::ClientError;
 use crate::client::cluster_choice::{ClusterChoice, Reasons, without_leader};
+use crate::client::endpoint::Endpoint;
 use crate::client::retry::{Backoff, count_answers};
 use crate::clock::BoxFuture;
 use crate::status::NodeStatus;
@@ -147,14 +148,14 @@ impl Client {
         }
     }
 
-    /// Requests the status of all endpoints in parallel, with a timeout of half of `timeout`. `None` if the endpoints
-    /// must be asked again; the reasons are then kept in the core, where concurrent calls find them too.
+    /// Requests the brief status of all endpoints in parallel, with a timeout of half of `timeout`. `None` if they must
+    /// be asked again; the reasons are then kept in the core, where concurrent calls find them too.
     async fn request_cluster(&self, timeout: Duration) -> Result<Option<ClusterId>, ClientError> {
         let core = &*self.core;
         let (sender, mut answers) = mpsc::channel(core.endpoints.len());
         for endpoint in &core.endpoints {
             let (sender, endpoint) = (sender.clone(), endpoint.clone());
-            let call = core.env.caller.status(endpoint.as_str(), status_timeout(timeout));
+            let call = core.env.caller.brief_status(endpoint.as_str(), status_timeout(timeout));
             let ask = async move {
                 // The send fails if the client has found its cluster in the meantime.
                 let _ = sender.send((endpoint, call.await)).await;
@@ -163,7 +164,7 @@ impl Client {
         }
         drop(sender);
         let mut choice = ClusterChoice::new(core.configured.as_deref(), &core.endpoints);
-        let (mut answers_by, mut leaderless) = (Vec::new(), None);
+        let mut answers_by = Vec::new();
         let mut grace: BoxFuture<'static, ()> = Box::pin(std::future::pending());
         let (mut majority, mut refusals) = (None, Vec::new());
         loop {
@@ -175,7 +176,6 @@ impl Client {
             match answer {
                 Some((endpoint, Ok(status))) => {
                     choice.add(endpoint.as_str(), &status);
-                    leaderless = leaderless.or_else(|| without_leader(&status));
                     answers_by.push((endpoint, None));
                     lock(&core.router).start_at_first(|known| answers_by.contains(&(known.clone(), None)));
                 }
@@ -192,15 +192,6 @@ impl Client {
                 grace = core.env.clock.sleep(FIND_GRACE);
             }
         }
-        let answers = answers_by
-            .iter()
-            .map(|(endpoint, reason)| (endpoint.as_str(), reason.as_deref()));
-        let answers = count_answers(answers);
-        *lock(&core.reasons) = match leaderless.filter(|_| choice.is_one_cluster()) {
-            Some(partition) => Reasons::NoLeader(format!("partition {partition} has no leader: {answers}")),
-            None if answers_by.iter().all(|(_, reason)| reason.is_some()) => Reasons::Other(answers),
-            None => Reasons::Other(format!("{}; {answers}", choice.explain())),
-        };
         let cluster = choice.decide().map_err(|why| {
             // A load balancer may give the next connection to a node of the right cluster.
             core.endpoints
@@ -208,10 +199,46 @@ impl Client {
                 .for_each(|endpoint| core.env.caller.reconnect(endpoint.as_str()));
             ClientError::WhichCluster(why)
         })?;
-        match (cluster, refusals.into_iter().nth(core.endpoints.len() / 2)) {
-            (None, Some(denied)) => Err(ClientError::Denied(denied)),
-            (cluster, _) => Ok(cluster),
+        if cluster.is_some() {
+            return Ok(cluster);
         }
+        if let Some(denied) = refusals.into_iter().nth(core.endpoints.len() / 2) {
+            return Err(ClientError::Denied(denied));
+        }
+        self.keep_reasons(&choice, &answers_by, timeout).await;
+        Ok(None)
+    }
+
+    /// Keeps in the core why the cluster is not known yet. Each endpoint has the reason of its failure, or `None`.
+    async fn keep_reasons(
+        &self,
+        choice: &ClusterChoice<'_>,
+        answers_by: &[(Endpoint, Option<String>)],
+        timeout: Duration,
+    ) {
+        let core = &*self.core;
+        let answers = answers_by
+            .iter()
+            .map(|(endpoint, reason)| (endpoint.as_str(), reason.as_deref()));
+        let answers = count_answers(answers);
+        let Some((replied, _)) = answers_by.iter().find(|(_, reason)| reason.is_none()) else {
+            *lock(&core.reasons) = Reasons::Other(answers);
+            return;
+        };
+        // Only the full status has the leaders. With many partitions, it is too large to request it at each start.
+        let status = match choice.is_one_cluster() {
+            true => core
+                .env
+                .caller
+                .status(replied.as_str(), status_timeout(timeout) / 2)
+                .await
+                .ok(),
+            false => None,
+        };
+        *lock(&core.reasons) = match status.as_ref().and_then(without_leader) {
+            Some(partition) => Reasons::NoLeader(format!("partition {partition} has no leader: {answers}")),
+            None => Reasons::Other(format!("{}; {answers}", choice.explain())),
+        };
     }
 }
 
