@@ -1,15 +1,18 @@
 //! All fixed limits of kapu.
 //!
 //! The modules that enforce a limit also have the tests for it. Limits that an operator can change are in
-//! [`crate::config`]. `limits/api.rs` has those for the calls and streams at the port for clients.
+//! [`crate::config`]. `limits/api.rs` has those for the calls and streams at the port for clients, and
+//! `limits/connecting.rs` those for opening a connection.
 
 mod api;
 mod checks;
+mod connecting;
 
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
 pub use api::*;
+pub use connecting::*;
 
 /// The maximum length of a resource name, in bytes.
 pub const RESOURCE_BYTES_MAX: usize = 1024;
@@ -410,12 +413,6 @@ pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(2);
 pub const FORWARD_PING_INTERVAL: Duration = Duration::from_millis(500);
 /// It is closed after this time without a reply. So a node replaces a dead one after 2.5 s, half of a lease of 5 s.
 pub const FORWARD_PING_TIMEOUT: Duration = Duration::from_secs(2);
-/// The maximum time for a TCP connection to a node.
-pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The maximum time for a connection between nodes, with its TLS handshake.
-pub const PEER_HANDSHAKE_TIMEOUT: Duration = CONNECT_TIMEOUT.saturating_mul(2);
-/// With TLS, this replaces [`CONNECTION_START_MS`] at the port for clients: thousands of them may connect at once.
-pub const CLIENT_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The number of TLS handshakes of a port that compute before other tasks get their turn.
 pub const HANDSHAKES_MAX: usize = 8;
 /// A connection that is not authenticated yet is closed after this number of bytes.

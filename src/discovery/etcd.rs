@@ -18,7 +18,7 @@ use super::{BoxFuture, Discovery};
 use crate::clock::{Clock as _, SystemClock};
 use crate::limits::{DISCOVERED_MAX, REGISTRY_REPLY_BYTES_MAX};
 use crate::security::channel::describe;
-use crate::security::{Stream, Tls, TlsFailure};
+use crate::security::{Resolver, Stream, Tls, TlsFailure};
 
 /// The time between two renewals, and the timeout of a call. The lease is three times as long.
 const INTERVAL: Duration = Duration::from_secs(4);
@@ -102,7 +102,8 @@ impl Etcd {
     }
 
     async fn exchange(&self, path: &str, body: Value) -> io::Result<Bytes> {
-        let stream = Stream::connect(&self.server, self.tls.clone(), "http/1.1", TlsFailure::default()).await?;
+        let server = Resolver::default().resolve(&self.server, &SystemClock).await?;
+        let stream = Stream::connect(&server, self.tls.clone(), "http/1.1", TlsFailure::default()).await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
             .await
             .map_err(io::Error::other)?;

@@ -9,7 +9,9 @@ mod rest;
 #[cfg(test)]
 mod tests;
 
+use std::convert::Infallible;
 use std::fmt;
+use std::future::pending;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -23,12 +25,13 @@ use tonic::Request;
 use tonic::body::Body;
 use tonic::transport::Endpoint;
 
-use crate::clock::BoxFuture;
+use crate::clock::{BoxFuture, Clock as _, SystemClock};
 use crate::env::{FrameHandler, FrameSink, Network, NetworkError, Refusal};
 use crate::limits;
 use crate::security::channel::{self, Channel, describe};
-use crate::security::{Security, TlsFailure};
+use crate::security::{Destination, Resolver, Security, TlsFailure};
 use crate::server::{self, Bounds, HttpSettings, descriptors_max};
+use crate::warning::RareWarning;
 use crate::wire::RawCodec;
 use crate::wire::decode_refusal;
 use receive::{FrameService, PeerService};
@@ -82,6 +85,32 @@ pub struct GrpcNetwork {
     forwarded: Forwarded,
     pub(crate) security: Security,
     protocol: PeerProtocol,
+    lookups: Arc<Lookups>,
+}
+
+#[derive(Default)]
+struct Lookups {
+    resolver: Resolver,
+    warning: RareWarning,
+}
+
+impl Lookups {
+    /// Warns while DNS is slow, because the peer only seems to be down in this time.
+    async fn resolve(&self, address: &str) -> Result<Destination, String> {
+        let warn = async {
+            SystemClock.sleep(limits::LOOKUP_REPEAT_AFTER).await;
+            self.warning.warn(
+                &SystemClock,
+                format_args!("the connection to {address} waits for a slow DNS lookup; check the name servers"),
+            );
+            pending::<Infallible>().await
+        };
+        tokio::select! {
+            biased;
+            found = self.resolver.resolve(address, &SystemClock) => found.map_err(|error| describe(&error)),
+            never = warn => match never {},
+        }
+    }
 }
 
 impl fmt::Debug for GrpcNetwork {
@@ -98,6 +127,7 @@ impl GrpcNetwork {
             forwarded: Forwarded::default(),
             security,
             protocol,
+            lookups: Arc::default(),
         }
     }
 
@@ -110,13 +140,16 @@ impl GrpcNetwork {
 impl Network for GrpcNetwork {
     fn dial(&self, address: String) -> BoxFuture<'static, Result<Box<dyn FrameSink>, NetworkError>> {
         let (credentials, protocol) = (self.security.credentials.clone(), self.protocol);
+        let lookups = Arc::clone(&self.lookups);
         Box::pin(async move {
             let failure = TlsFailure::default();
-            let channel = channel::connect(&address, &credentials, &failure, configure).await;
-            let channel = channel.map_err(|reason| NetworkError::Unreachable {
+            let unreachable = |reason| NetworkError::Unreachable {
                 reason,
                 address: address.clone(),
-            })?;
+            };
+            let peer = lookups.resolve(&address).await.map_err(unreachable)?;
+            let channel = channel::connect(peer, &credentials, &failure, configure).await;
+            let channel = channel.map_err(unreachable)?;
             let (frames, stream) = mpsc::channel(FRAMES_IN_FLIGHT);
             let call = async move {
                 let ending = match protocol {

@@ -10,7 +10,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{self, Endpoint};
 use tonic::{Request, Status};
 
-use super::{Credentials, Stream, TlsFailure, Token};
+use super::{Credentials, Destination, Stream, TlsFailure, Token};
 
 /// A connection that adds the token to each call.
 pub type Channel = InterceptedService<transport::Channel, Bearer>;
@@ -27,10 +27,10 @@ impl Interceptor for Bearer {
     }
 }
 
-/// Connects to `host:port`, with the settings that `configure` adds. The error is a text for users. With TLS 1.3, the
+/// Opens a connection, with the settings that `configure` adds. The error is a text for users. With TLS 1.3, the
 /// other side may refuse our certificate after this function returns; `failure` then has the reason.
 pub async fn connect(
-    address: &str,
+    to: Destination,
     credentials: &Credentials,
     failure: &TlsFailure,
     configure: impl FnOnce(Endpoint) -> Endpoint,
@@ -38,11 +38,12 @@ pub async fn connect(
     let token = credentials.token().map_err(|error| error.to_string())?;
     let bearer = Bearer(token.as_ref().map(header_of).transpose()?);
     let exposes_token = token.is_some() && credentials.tls.is_none();
-    let target = (address.to_owned(), credentials.tls.clone(), failure.clone());
+    let endpoint = Endpoint::from(to.uri.clone());
+    let target = (to, credentials.tls.clone(), failure.clone());
     let connector = tower::service_fn(move |_| {
-        let (address, tls, failure) = target.clone();
+        let (to, tls, failure) = target.clone();
         async move {
-            let stream = Stream::connect(&address, tls, "h2", failure).await?;
+            let stream = Stream::connect(&to, tls, "h2", failure).await?;
             if exposes_token && !stream.socket().peer_addr()?.ip().is_loopback() {
                 return Err(io::Error::other(
                     "a token is not sent to another machine without TLS; set KAPU_TLS_DIR",
@@ -51,7 +52,6 @@ pub async fn connect(
             Ok(TokioIo::new(stream))
         }
     });
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| describe(&error))?;
     let channel = configure(endpoint).connect_with_connector(connector).await;
     Ok(Channel::new(channel.map_err(|error| describe(&error))?, bearer))
 }

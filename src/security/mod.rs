@@ -4,7 +4,8 @@
 //! and passes it with the token to its `Authenticator`. That returns the `Access` of the client: its identity and its
 //! permissions. SECURITY.md describes this for operators.
 //!
-//! All connections, also those without TLS, are a `Stream`, and `channel` opens those of clients and peers.
+//! All connections, also those without TLS, are a `Stream`. `resolver` finds their addresses, and `channel` opens those
+//! of clients and peers.
 //!
 //! All nodes trust each other completely, as Raft requires. Nothing here is replicated: each node reads its own files.
 
@@ -20,6 +21,7 @@ pub(crate) mod channel;
 mod client_chain;
 mod credentials;
 mod file;
+mod resolver;
 mod stream;
 mod tls;
 
@@ -42,5 +44,6 @@ pub use file::FileError;
 pub(crate) use file::check_pem_lines;
 #[cfg(feature = "cli")]
 pub(crate) use file::read as read_file;
+pub(crate) use resolver::{Destination, Resolver};
 pub(crate) use stream::{Stream, TlsFailure};
 pub use tls::{NODE_NAME_DEFAULT, Tls};

@@ -8,12 +8,11 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
-use hyper_util::client::legacy::connect::HttpConnector;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, TlsStream};
-use tower::ServiceExt as _;
 
+use super::Destination;
 use super::tls::{Revision, Tls, explain, refuses_our_certificate};
 use crate::limits;
 
@@ -67,9 +66,9 @@ trait Io: AsyncRead + AsyncWrite + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Unpin> Io for T {}
 
 impl Stream {
-    /// Connects to `host:port`. `protocol` is the name of a version of HTTP in ALPN.
-    pub async fn connect(address: &str, tls: Option<Tls>, protocol: &str, failure: TlsFailure) -> io::Result<Self> {
-        let socket = connect_any(address).await?;
+    /// Opens a connection. `protocol` is the name of a version of HTTP in ALPN.
+    pub async fn connect(to: &Destination, tls: Option<Tls>, protocol: &str, failure: TlsFailure) -> io::Result<Self> {
+        let socket = to.connect().await?;
         socket.set_nodelay(true)?;
         let Some(tls) = tls else { return Ok(Self::Plain(socket)) };
         tls.reload_for_connection();
@@ -151,14 +150,6 @@ impl Stream {
         };
         Poll::Ready(result.map_err(|error| secured.failure.record(error)))
     }
-}
-
-/// A name may have several addresses, and some of them may not answer. This connector also tries the others in time.
-async fn connect_any(address: &str) -> io::Result<TcpStream> {
-    let mut connector = HttpConnector::new();
-    connector.set_connect_timeout(Some(limits::CONNECT_TIMEOUT));
-    let uri = format!("http://{address}").parse().map_err(io::Error::other)?;
-    Ok(connector.oneshot(uri).await.map_err(io::Error::other)?.into_inner())
 }
 
 impl Secured {

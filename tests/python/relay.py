@@ -17,7 +17,8 @@ class Relay:
         self.marker, self.release, self.disconnects = None, threading.Event(), False
         self.target, self.has_reacted = target, threading.Event()
         self.before_disconnect, self.passed = lambda: None, bytearray()
-        self.listener = socket.create_server(("127.0.0.1", int(address.split(":")[1])))
+        host, port = address.split(":")
+        self.listener = socket.create_server((host, int(port)))
         threading.Thread(target=self.accept, daemon=True).start()
 
     def accept(self):

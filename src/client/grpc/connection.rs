@@ -27,7 +27,7 @@ use crate::error::{CallError, Denied, RequestError};
 use crate::limits;
 use crate::lock::{Outcome, Request};
 use crate::security::channel::{self, Channel};
-use crate::security::{Credentials, TlsFailure};
+use crate::security::{Credentials, Destination, Resolver, TlsFailure};
 use crate::status::NodeStatus;
 use crate::wire::{self, pb};
 use pb::cluster_service_client::ClusterServiceClient;
@@ -49,6 +49,8 @@ const NOT_GRPC: &str = "its reply is not gRPC. If it is a load balancer, it may 
 
 const TASK_DROPPED: &str = "the attempt to connect was aborted; this process may be at its limit of threads";
 
+const SLOW_DNS: &str = "the DNS lookup of its name has not ended yet; check the name servers";
+
 /// The connection to one endpoint, open or not.
 pub struct Connection {
     endpoint: String,
@@ -57,6 +59,7 @@ pub struct Connection {
     clock: Arc<dyn Clock>,
     spawn: Arc<dyn Spawn>,
     listeners: Arc<Listeners>,
+    resolver: Resolver,
     live: Mutex<Option<Arc<Pipeline>>>,
     last_attempt: Mutex<Option<Attempt>>,
     last_reconnect: Mutex<Option<Duration>>,
@@ -99,6 +102,7 @@ impl Connection {
             clock: Arc::clone(&caller.clock),
             spawn: Arc::clone(&caller.spawn),
             listeners: Arc::clone(&caller.listeners),
+            resolver: Resolver::default(),
             live: Mutex::default(),
             last_attempt: Mutex::default(),
             last_reconnect: Mutex::default(),
@@ -157,7 +161,7 @@ impl Connection {
         let pipeline = tokio::select! {
             biased;
             pipeline = self.pipeline() => pipeline?,
-            () = &mut *timer => return Err(self.unreachable("the timeout ended before a connection was open".to_owned())),
+            () = &mut *timer => return Err(self.unreachable(self.dns_or("the timeout ended before a connection was open"))),
         };
         let permit = tokio::select! {
             biased;
@@ -187,7 +191,7 @@ impl Connection {
         tokio::select! {
             biased;
             status = ask => status,
-            () = timer => Err(self.lost("no reply within the timeout".to_owned())),
+            () = timer => Err(self.lost(self.dns_or("no reply within the timeout"))),
         }
     }
 
@@ -236,7 +240,7 @@ impl Connection {
                 Some(Err(error)) => error.clone(),
                 Some(Ok(())) => self.unreachable("it has closed the connection".to_owned()),
                 None if is_dropped(&end) => self.unreachable(TASK_DROPPED.to_owned()),
-                None => self.unreachable("it does not answer".to_owned()),
+                None => self.unreachable(self.dns_or("it does not answer")),
             })
     }
 
@@ -284,7 +288,10 @@ impl Connection {
     /// The timeout is for the connection and the stream together: a suspended node accepts connections but sends
     /// nothing.
     async fn open(&self) -> Result<Pipeline, CallError> {
+        let to = self.resolver.resolve(&self.endpoint, &*self.clock).await;
+        let to = to.map_err(|error| self.unreachable(error.to_string()))?;
         let timeout = match (&self.credentials.tls, self.target) {
+            (Some(_), Target::ClientPort) if to.has_untried => limits::CLIENT_EARLY_HANDSHAKE_TIMEOUT,
             (Some(_), Target::ClientPort) => limits::CLIENT_HANDSHAKE_TIMEOUT,
             (Some(_), Target::PeerPort) => limits::PEER_HANDSHAKE_TIMEOUT,
             (None, _) => limits::CONNECT_TIMEOUT,
@@ -292,7 +299,7 @@ impl Connection {
         let failure = TlsFailure::default();
         let pipeline = tokio::select! {
             biased;
-            pipeline = self.connect(&failure) => pipeline,
+            pipeline = self.connect(to, &failure) => pipeline,
             () = self.clock.sleep(timeout) => Err(Status::unavailable("it does not answer")),
         };
         let was_open = self.was_open.fetch_or(pipeline.is_ok(), Ordering::Relaxed);
@@ -310,9 +317,9 @@ impl Connection {
         })
     }
 
-    async fn connect(&self, failure: &TlsFailure) -> Result<Pipeline, Status> {
+    async fn connect(&self, to: Destination, failure: &TlsFailure) -> Result<Pipeline, Status> {
         let configure = |endpoint| self.target.configure(endpoint);
-        let channel = channel::connect(&self.endpoint, &self.credentials, failure, configure)
+        let channel = channel::connect(to, &self.credentials, failure, configure)
             .await
             .map_err(Status::unavailable)?;
         let (writer, requests) = mpsc::channel(limits::PIPELINE_REQUESTS_MAX);
@@ -339,6 +346,12 @@ impl Connection {
         let mut live = self.live.lock().unwrap_or_else(PoisonError::into_inner);
         live.take_if(|live| Arc::ptr_eq(live, pipeline));
         unauthenticated(reason)
+    }
+
+    /// The reason for a timeout.
+    fn dns_or(&self, other: &str) -> String {
+        let is_dns = self.resolver.waits_for_dns() && self.live().is_none();
+        if is_dns { SLOW_DNS } else { other }.to_owned()
     }
 
     fn unreachable(&self, reason: String) -> CallError {

@@ -1,0 +1,178 @@
+//! Finds the IP addresses of `host:port`, and opens a TCP connection to one of them.
+//!
+//! The lookup has its own timeout. If it shared the short one for connecting, slow DNS would prevent all connections.
+//! No result is kept for a later connection: by then, the address may belong to another cluster.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::future::ready;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Mutex, PoisonError};
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use http::Uri;
+use hyper_util::client::legacy::connect::HttpConnector;
+use tokio::net::{TcpStream, lookup_host};
+use tower::ServiceExt as _;
+
+use crate::clock::Clock;
+use crate::limits;
+
+/// Lets each connection to a name begin with another of its addresses. One of them may accept connections, but belong
+/// to a node that hangs, or to a wrong one.
+#[derive(Default)]
+pub struct Resolver {
+    /// The addresses with which connections have begun, the latest last.
+    turns: Mutex<VecDeque<SocketAddr>>,
+    /// The number of calls of [`Resolver::resolve`] in progress.
+    waiting: AtomicUsize,
+}
+
+/// The addresses of `host:port` for one connection, in the order in which it tries them.
+#[derive(Clone)]
+pub struct Destination {
+    pub(super) uri: Uri,
+    addresses: Vec<SocketAddr>,
+    /// Whether the next connection would begin with an address that has not had its turn.
+    pub has_untried: bool,
+}
+
+impl Resolver {
+    pub async fn resolve(&self, address: &str, clock: &dyn Clock) -> io::Result<Destination> {
+        let uri: Uri = format!("http://{address}").parse().map_err(io::Error::other)?;
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let _waiting = Waiting::new(&self.waiting);
+        let found = first_answer(|| lookup_host((host, uri.port_u16().unwrap_or(80))), clock).await?;
+        let mut addresses = Vec::from_iter(found);
+        let has_untried = self.take_turn(&mut addresses);
+        Ok(Destination {
+            uri,
+            addresses,
+            has_untried,
+        })
+    }
+
+    pub fn waits_for_dns(&self) -> bool {
+        self.waiting.load(Relaxed) > 0
+    }
+
+    /// Puts the address first whose turn was longest ago. Returns whether another one has never had its turn.
+    fn take_turn(&self, addresses: &mut [SocketAddr]) -> bool {
+        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+        addresses.sort_by_cached_key(|address| turns.iter().position(|turn| turn == address));
+        let [first, second, ..] = *addresses else { return false };
+        turns.retain(|turn| *turn != first);
+        turns.push_back(first);
+        if turns.len() > limits::ADDRESS_TURNS_MAX {
+            turns.pop_front();
+        }
+        !turns.contains(&second)
+    }
+}
+
+/// Counts a lookup until it ends or is cancelled.
+struct Waiting<'a>(&'a AtomicUsize);
+
+impl<'a> Waiting<'a> {
+    fn new(count: &'a AtomicUsize) -> Self {
+        count.fetch_add(1, Relaxed);
+        Self(count)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
+}
+
+/// Starts further lookups while none answers, because the system repeats a lost query only after 5 s. The earlier ones
+/// continue, because all may be slow.
+async fn first_answer<T, F>(look_up: impl Fn() -> F, clock: &dyn Clock) -> io::Result<T>
+where
+    F: Future<Output = io::Result<T>>,
+{
+    let (mut lookups, mut pause) = (FuturesUnordered::new(), limits::LOOKUP_REPEAT_AFTER);
+    let mut timeout = clock.sleep(limits::LOOKUP_TIMEOUT);
+    loop {
+        lookups.push(look_up());
+        tokio::select! {
+            biased;
+            Some(answer) = lookups.next() => return answer,
+            () = &mut timeout => {
+                let text = format!("DNS has not answered for {:?}", limits::LOOKUP_TIMEOUT);
+                return Err(io::Error::new(io::ErrorKind::TimedOut, text));
+            }
+            () = clock.sleep(pause) => pause *= 2,
+        }
+    }
+}
+
+impl Destination {
+    /// Some of the addresses may not answer. This connector also tries the others in time.
+    pub(super) async fn connect(&self) -> io::Result<TcpStream> {
+        let addresses = self.addresses.clone();
+        let resolved = tower::service_fn(move |_| ready(Ok::<_, Infallible>(addresses.clone().into_iter())));
+        let mut connector = HttpConnector::new_with_resolver(resolved);
+        connector.set_connect_timeout(Some(limits::CONNECT_TIMEOUT));
+        let connected = connector.oneshot(self.uri.clone()).await;
+        Ok(connected.map_err(io::Error::other)?.into_inner())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::clock::SystemClock;
+
+    fn addresses(ports: impl IntoIterator<Item = u16>) -> Vec<SocketAddr> {
+        Vec::from_iter(ports.into_iter().map(|port| ([127, 0, 0, 1], port).into()))
+    }
+
+    #[test]
+    fn each_address_has_its_turn_in_whatever_order_dns_gives_them() {
+        let resolver = Resolver::default();
+        let turns = [[2, 1, 3], [2, 3, 1], [3, 2, 1], [1, 3, 2]].map(|ports| {
+            let mut addresses = addresses(ports);
+            let has_untried = resolver.take_turn(&mut addresses);
+            (addresses[0].port(), has_untried)
+        });
+        assert_eq!(turns, [(2, true), (3, true), (1, false), (2, false)]);
+    }
+
+    #[test]
+    fn the_oldest_turns_are_forgotten_at_the_limit() {
+        let resolver = Resolver::default();
+        for port in 1..=2000 {
+            resolver.take_turn(&mut addresses([port, 0]));
+        }
+        assert_eq!(resolver.turns.lock().unwrap().len(), limits::ADDRESS_TURNS_MAX);
+    }
+
+    /// The result and the number of lookups, if they take these numbers of seconds.
+    async fn with_delays(seconds: [u64; 5]) -> (Option<usize>, usize) {
+        let count = Cell::new(0);
+        let look_up = || {
+            let number = count.replace(count.get() + 1);
+            async move {
+                SystemClock.sleep(Duration::from_secs(seconds[number])).await;
+                Ok(number)
+            }
+        };
+        (first_answer(look_up, &SystemClock).await.ok(), count.get())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_and_lost_lookups_get_an_answer_until_the_timeout() {
+        assert_eq!(with_delays([0; 5]).await, (Some(0), 1));
+        assert_eq!(with_delays([5, 0, 0, 0, 0]).await, (Some(1), 2));
+        assert_eq!(with_delays([5; 5]).await, (Some(0), 3));
+        assert_eq!(with_delays([31; 5]).await, (None, 5));
+    }
+}
