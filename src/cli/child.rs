@@ -305,6 +305,10 @@ impl Child {
     /// Sends `stop` to all processes of the command, waits until they have ended, and kills them after `grace`.
     /// Processes of other users cannot be killed, so it waits for their end.
     pub async fn end_within(&mut self, stop: Stop, grace: Duration) -> Exit {
+        // The watcher must finish this if `kapu` is killed or stopped. By then, it cannot find the orphans itself.
+        for group in self.groups.find_all_to_stop().to_vec() {
+            self.tell(Message::Note(group));
+        }
         self.groups.signal(stop.signal());
         if !self.ends_within(grace).await {
             self.groups.signal(Signal::KILL);

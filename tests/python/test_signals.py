@@ -133,6 +133,22 @@ def test_work_in_another_session_ends_if_kapu_is_killed_soon_after_its_parent(fo
         assert process.stdout.readline() == b"stopped\n"
 
 
+@pytest.mark.skipif(not shutil.which("setsid"), reason="needs util-linux")
+def test_work_in_another_session_ends_if_kapu_is_killed_late_in_its_grace(follower, name):
+    """Symptom: the work ignored SIGTERM, the watcher did not know it any more, and it ran beside the next holder."""
+    work = "trap 'echo asked' TERM; echo ready; read line; read line; read line; echo alive"
+    options = ["--ttl", "9s", "--at-most", "3s", "--grace", "1h", "--endpoints", follower.address]
+    with running("lock", name, *options, "--", "sh", "-c", f'setsid sh -c "{work}"; true') as process:
+        assert [process.stdout.readline() for _ in range(2)] == [b"ready\n", b"asked\n"]
+        # Longer than the 5 s for which the watcher itself remembers an orphan.
+        for _ in range(2):
+            await_search(follower, name)
+        process.kill()
+        assert select.select([process.stdout], [], [], TIMEOUT)[0]
+        assert process.stdout.readline() == b"asked\n"
+        assert process.stdout.read() == b""
+
+
 def test_a_stall_of_kapu_does_not_hide_that_a_signal_has_ended_the_script(follower, name):
     """Symptom: `kapu` saw the end too late to connect it with SIGUSR1, and left the background work running."""
     work = "trap 'echo stopped; exit' TERM; echo ready; sleep 100; true"

@@ -160,13 +160,19 @@ impl Groups {
         self.all().any(|known| known == group)
     }
 
-    /// Sends a signal to all groups, also to those in other sessions that were noted, or had their parents within the
-    /// last [`SIGNAL_EFFECT_MIN`].
-    pub fn signal(&mut self, signal: Signal) {
+    /// Includes the groups in other sessions that were noted, or had their parents within the last
+    /// [`SIGNAL_EFFECT_MIN`]. Returns all groups except for the command's own.
+    pub fn find_all_to_stop(&mut self) -> &[Group] {
         // A signal may not have passed through `kapu`. For example, Ctrl-C ends `su -c`, but not the work below it.
         self.note_with_parent_at(SystemClock.now().saturating_sub(SIGNAL_EFFECT_MIN));
         self.include_noted();
         self.search_all();
+        &self.descendants
+    }
+
+    /// Sends a signal to all groups, after [`Groups::find_all_to_stop`].
+    pub fn signal(&mut self, signal: Signal) {
+        self.find_all_to_stop();
         self.all().for_each(|group| group.signal(signal));
     }
 
