@@ -16,5 +16,6 @@ pub const PEER_HANDSHAKE_TIMEOUT: Duration = CONNECT_TIMEOUT.saturating_mul(2);
 /// With TLS, this replaces [`super::CONNECTION_START_MS`] at the port for clients: thousands of them may connect at
 /// once.
 pub const CLIENT_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
-/// A client waits only this long while the name has an address that has not had its turn. The first node may hang.
-pub const CLIENT_EARLY_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// If a connection to a name is not open after this time, a client also tries another of its addresses, unless all have
+/// had their turn. The first node may hang.
+pub const SECOND_ADDRESS_AFTER: Duration = Duration::from_millis(750);

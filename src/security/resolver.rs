@@ -23,7 +23,7 @@ use crate::limits;
 
 /// Lets each connection to a name begin with another of its addresses. One of them may accept connections, but belong
 /// to a node that hangs, or to a wrong one.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Resolver {
     /// The addresses with which connections have begun, the latest last.
     turns: Mutex<VecDeque<SocketAddr>>,
@@ -46,13 +46,18 @@ impl Resolver {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let _waiting = Waiting::new(&self.waiting);
         let found = first_answer(|| lookup_host((host, uri.port_u16().unwrap_or(80))), clock).await?;
-        let mut addresses = Vec::from_iter(found);
-        let has_untried = self.take_turn(&mut addresses);
-        Ok(Destination {
+        let addresses = found.collect();
+        Ok(self.reorder(Destination {
             uri,
             addresses,
-            has_untried,
-        })
+            has_untried: false,
+        }))
+    }
+
+    /// The same addresses for another connection.
+    pub fn reorder(&self, mut to: Destination) -> Destination {
+        to.has_untried = self.take_turn(&mut to.addresses);
+        to
     }
 
     pub fn waits_for_dns(&self) -> bool {

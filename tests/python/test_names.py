@@ -43,6 +43,12 @@ class NameServer:
         self.socket.sendto(header + question + b"".join(records), client)
 
 
+class SlowRelay(Relay):
+    def pass_requests(self, *arguments):
+        time.sleep(3.5)
+        super().pass_requests(*arguments)
+
+
 @pytest.fixture(scope="module")
 def name_server(tmp_path_factory):
     # The mounts are private, so the files of this machine do not change.
@@ -99,6 +105,13 @@ class TestInside:
             Relay(f"127.0.0.2:{port}", cluster.addresses[0])
             tls = ["--tls-dir", cluster.certs / "admin"] if kind is SecureCluster else []
             kapu("lock", "a", "--endpoints", f"kapu.test:{port}", *tls, "--", "true")
+
+    def test_a_slow_handshake_is_not_given_up_for_the_next_address(self, tmp_path, dns):
+        dns.addresses, port = ["127.0.0.2", "127.0.0.3", "127.0.0.4", "127.0.0.5"], free_address().split(":")[1]
+        with SecureCluster(tmp_path, []) as cluster:
+            for address in dns.addresses:
+                SlowRelay(f"{address}:{port}", cluster.addresses[0])
+            kapu("lock", "a", "--endpoints", f"kapu.test:{port}", "--tls-dir", cluster.certs / "admin", "--", "true")
 
     def test_a_node_gets_past_an_address_that_belongs_to_another_program(self, tmp_path, dns):
         dns.addresses, port = ["127.0.0.1", "127.0.0.2"], int(free_address().split(":")[1])

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::select_ok;
 use http::Uri;
 use http::uri::PathAndQuery;
 use prost::Message as _;
@@ -285,13 +286,24 @@ impl Connection {
         self.live().map_or(0, |pipeline| pipeline.waiting())
     }
 
-    /// The timeout is for the connection and the stream together: a suspended node accepts connections but sends
-    /// nothing.
     async fn open(&self) -> Result<Pipeline, CallError> {
         let to = self.resolver.resolve(&self.endpoint, &*self.clock).await;
         let to = to.map_err(|error| self.unreachable(error.to_string()))?;
+        let mut first = Box::pin(self.open_at(to.clone()));
+        tokio::select! {
+            biased;
+            opened = &mut first => return opened,
+            () = self.clock.sleep(limits::SECOND_ADDRESS_AFTER), if to.has_untried => {}
+        }
+        // The first connection continues, because all nodes may be slow.
+        let second = Box::pin(self.open_at(self.resolver.reorder(to)));
+        Ok(select_ok([first, second]).await?.0)
+    }
+
+    /// The timeout is for the connection and the stream together: a suspended node accepts connections but sends
+    /// nothing.
+    async fn open_at(&self, to: Destination) -> Result<Pipeline, CallError> {
         let timeout = match (&self.credentials.tls, self.target) {
-            (Some(_), Target::ClientPort) if to.has_untried => limits::CLIENT_EARLY_HANDSHAKE_TIMEOUT,
             (Some(_), Target::ClientPort) => limits::CLIENT_HANDSHAKE_TIMEOUT,
             (Some(_), Target::PeerPort) => limits::PEER_HANDSHAKE_TIMEOUT,
             (None, _) => limits::CONNECT_TIMEOUT,
