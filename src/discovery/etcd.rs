@@ -18,7 +18,7 @@ use super::{BoxFuture, Discovery};
 use crate::clock::{Clock as _, SystemClock};
 use crate::limits::{DISCOVERED_MAX, REGISTRY_REPLY_BYTES_MAX};
 use crate::security::channel::describe;
-use crate::security::{Resolver, Stream, Tls, TlsFailure};
+use crate::security::{Destination, Resolver, Stream, Tls, TlsFailure};
 
 /// The time between two renewals, and the timeout of a call. The lease is three times as long.
 const INTERVAL: Duration = Duration::from_secs(4);
@@ -27,6 +27,7 @@ const INTERVAL: Duration = Duration::from_secs(4);
 #[derive(Debug)]
 pub struct Etcd {
     server: String,
+    resolver: Resolver,
     tls: Option<Tls>,
     /// The beginning of the keys, without the last slash.
     folder: String,
@@ -53,6 +54,7 @@ impl Etcd {
     pub fn new(server: &str, tls: Option<Tls>, cluster: &str) -> Self {
         Self {
             server: server.to_owned(),
+            resolver: Resolver::default(),
             tls,
             folder: format!("/kapu/{cluster}"),
         }
@@ -79,31 +81,35 @@ impl Etcd {
 
     /// Renews the key, or creates it. A `put` each time would fill the history of etcd.
     async fn keep(&self, key: &str) -> io::Result<()> {
-        let found = parse(&self.call("kv/range", json!({ "key": key })).await?)?;
+        // One lookup for all calls, so that the lease also lasts with slow DNS.
+        let server = self.resolver.resolve(&self.server, &SystemClock).await?;
+        let found = parse(&self.call(&server, "kv/range", json!({ "key": key })).await?)?;
         if let Some(lease) = found.kvs.into_iter().find_map(|pair| pair.lease) {
-            return self.call("lease/keepalive", json!({ "ID": lease })).await.map(drop);
+            return self
+                .call(&server, "lease/keepalive", json!({ "ID": lease }))
+                .await
+                .map(drop);
         }
         let granted = parse(
             &self
-                .call("lease/grant", json!({ "TTL": 3 * INTERVAL.as_secs() }))
+                .call(&server, "lease/grant", json!({ "TTL": 3 * INTERVAL.as_secs() }))
                 .await?,
         )?;
-        self.call("kv/put", json!({ "key": key, "lease": granted.lease }))
+        self.call(&server, "kv/put", json!({ "key": key, "lease": granted.lease }))
             .await
             .map(drop)
     }
 
-    async fn call(&self, path: &str, body: Value) -> io::Result<Bytes> {
+    async fn call(&self, server: &Destination, path: &str, body: Value) -> io::Result<Bytes> {
         tokio::select! {
             biased;
-            reply = self.exchange(path, body) => reply.map_err(|error| io::Error::other(describe(&error))),
+            reply = self.exchange(server, path, body) => reply.map_err(|error| io::Error::other(describe(&error))),
             () = SystemClock.sleep(INTERVAL) => Err(io::ErrorKind::TimedOut.into()),
         }
     }
 
-    async fn exchange(&self, path: &str, body: Value) -> io::Result<Bytes> {
-        let server = Resolver::default().resolve(&self.server, &SystemClock).await?;
-        let stream = Stream::connect(&server, self.tls.clone(), "http/1.1", TlsFailure::default()).await?;
+    async fn exchange(&self, server: &Destination, path: &str, body: Value) -> io::Result<Bytes> {
+        let stream = Stream::connect(server, self.tls.clone(), "http/1.1", TlsFailure::default()).await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
             .await
             .map_err(io::Error::other)?;
@@ -142,7 +148,10 @@ impl Discovery for Etcd {
         // `0` is the byte after the slash.
         let range =
             json!({ "key": self.key("/"), "range_end": self.key("0"), "limit": DISCOVERED_MAX, "keys_only": true });
-        Box::pin(async { Self::decode(&self.call("kv/range", range).await?) })
+        Box::pin(async {
+            let server = self.resolver.resolve(&self.server, &SystemClock).await?;
+            Self::decode(&self.call(&server, "kv/range", range).await?)
+        })
     }
 
     fn announce<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Infallible>> {

@@ -97,6 +97,11 @@ class TestInside:
             kapu("lock", "a", *endpoints, "--timeout", "30s", "--", "true")
             assert "the DNS lookup of its name" in kapu("get", "a", *endpoints, "--timeout", "1s", code=69)
 
+    def test_a_node_joins_although_dns_is_slow(self, tmp_path, dns):
+        dns.delay = 5.5
+        with Cluster(tmp_path, [], []) as cluster:
+            cluster.start_newcomer(join=by_name(cluster.addresses[0])).logs("is a full member")
+
     @pytest.mark.parametrize("kind", [Cluster, SecureCluster])
     def test_a_client_gets_past_an_address_that_hangs(self, tmp_path, dns, kind):
         """Symptom: each attempt began with the same address, and ended there."""

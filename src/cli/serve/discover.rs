@@ -22,8 +22,8 @@ use crate::security::{Credentials, Tls, read_file};
 use crate::status::NodeStatus;
 use crate::types::ClusterId;
 
-/// The timeout of a search, and that of the status of one address.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of a search, and that of the status of one address. Only slow DNS needs most of it.
+const TIMEOUT: Duration = limits::LOOKUP_TIMEOUT.saturating_add(Duration::from_secs(5));
 /// The pause after an announcement has failed. It doubles, so that a registry that is gone does not fill the log.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);

@@ -178,7 +178,7 @@ impl Connection {
     /// As [`Connection::call`].
     pub async fn status(self: &Arc<Self>, brief: bool, timer: BoxFuture<'static, ()>) -> Result<NodeStatus, CallError> {
         let ask = async {
-            let pipeline = self.pipeline().await?;
+            let pipeline = self.pipeline_despite_slow_dns().await?;
             let request = pb::StatusRequest {
                 brief,
                 ..Default::default()
@@ -243,6 +243,18 @@ impl Connection {
                 None if is_dropped(&end) => self.unreachable(TASK_DROPPED.to_owned()),
                 None => self.unreachable(self.dns_or("it does not answer")),
             })
+    }
+
+    /// The same for a call that is meant for this endpoint, and cannot go to another node.
+    async fn pipeline_despite_slow_dns(self: &Arc<Self>) -> Result<Arc<Pipeline>, CallError> {
+        let result = self.pipeline().await;
+        let attempt = self.last_attempt.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let Some(mut attempt) = attempt.filter(|_| result.is_err() && self.resolver.waits_for_dns()) else {
+            return result;
+        };
+        // This fails if the task of the attempt is gone. The next line reports that.
+        let _ = attempt.end.wait_for(Option::is_some).await;
+        self.pipeline().await
     }
 
     fn start_attempt(self: &Arc<Self>) -> Attempt {
