@@ -97,10 +97,12 @@ class TestInside:
             kapu("lock", "a", *endpoints, "--timeout", "30s", "--", "true")
             assert "the DNS lookup of its name" in kapu("get", "a", *endpoints, "--timeout", "1s", code=69)
 
-    def test_a_node_joins_although_dns_is_slow(self, tmp_path, dns):
-        dns.delay = 5.5
+    # The second list makes the node ask for the status at a name, as it does for the names in SRV records.
+    @pytest.mark.parametrize("join, delay", [("dns:{}", 5.5), ("{},dns:127.0.0.1:1", 2.5)])
+    def test_a_node_joins_although_dns_is_slow(self, tmp_path, dns, join, delay):
+        dns.delay = delay
         with Cluster(tmp_path, [], []) as cluster:
-            cluster.start_newcomer(join=by_name(cluster.addresses[0])).logs("is a full member")
+            cluster.start_newcomer(join=join.format(by_name(cluster.addresses[0]))).logs("is a full member")
 
     @pytest.mark.parametrize("kind", [Cluster, SecureCluster])
     def test_a_client_gets_past_an_address_that_hangs(self, tmp_path, dns, kind):
@@ -116,7 +118,7 @@ class TestInside:
         with SecureCluster(tmp_path, []) as cluster:
             for address in dns.addresses:
                 SlowRelay(f"{address}:{port}", cluster.addresses[0])
-            kapu("lock", "a", "--endpoints", f"kapu.test:{port}", "--tls-dir", cluster.certs / "admin", "--", "true")
+            kapu("try-lock", "a", "--endpoints", f"kapu.test:{port}", "--tls-dir", cluster.certs / "admin")
 
     def test_a_node_gets_past_an_address_that_belongs_to_another_program(self, tmp_path, dns):
         dns.addresses, port = ["127.0.0.1", "127.0.0.2"], int(free_address().split(":")[1])
