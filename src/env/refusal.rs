@@ -127,7 +127,8 @@ impl fmt::Display for Refusal {
             ),
             RefusalReason::DiskInUse => write!(
                 f,
-                "another process of node {sender} was connected to node {by} a moment ago: two processes use this disk or a copy of it; stop one of them"
+                "another process of node {sender} was connected to node {by} a moment ago. That is normal for a moment after a crash or \
+                 with a new IP address. If it lasts, two processes use this disk or a copy of it; stop one of them"
             ),
             RefusalReason::Recovered => write!(
                 f,

@@ -461,12 +461,9 @@ impl FrameHandler for Inbound {
             if self.lock().is_news(refusal) {
                 match refusal.reason {
                     RefusalReason::NoHistory => tracing::debug!("{refusal}"),
-                    // This is part of a planned removal.
-                    RefusalReason::Removed => tracing::info!("{refusal}"),
-                    // If the process is really a second one, it reports that itself.
-                    RefusalReason::DiskInUse => tracing::info!(
-                        "{refusal}. But after a power failure or a new IP address, this is normal and ends by itself"
-                    ),
+                    // `Removed` is part of a planned removal. `DiskInUse` also happens at a restart after a power
+                    // failure; if the process is really a second one, it reports that itself.
+                    RefusalReason::Removed | RefusalReason::DiskInUse => tracing::info!("{refusal}"),
                     // Its cluster may be newer than the other one, which may still hold the same locks.
                     RefusalReason::OtherCluster if self.roster.is_alone() => tracing::error!(
                         "{refusal}. If the data directory of this node was lost, stop this node now: both clusters grant the same locks. Then delete the \
