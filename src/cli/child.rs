@@ -6,8 +6,8 @@
 //! until the lock is lost, a watcher process ends the group ([`helper`]).
 //!
 //! Two things are not supported on purpose. When the command ends by itself, `kapu` does not wait for the background
-//! processes that it leaves behind. And a daemon is not found: a process in another session whose parent has ended
-//! some seconds ago. The exception is a daemon that an inner `kapu lock` has adopted; see `orphans.rs`.
+//! processes that it leaves behind. And a daemon is not found: a process in another session whose parent ended
+//! more than 5 s ago. The exception is a daemon that an inner `kapu lock` has adopted; see `orphans.rs`.
 
 mod group;
 pub mod helper;
@@ -31,7 +31,6 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
 use crate::cli::signals::{Received, Stop, catch, received};
 use crate::clock::{Clock, SystemClock};
-pub use group::SIGNAL_EFFECT_MIN;
 use group::{Group, Groups, POLL};
 pub use helper::Lease;
 use helper::Message;
@@ -305,8 +304,8 @@ impl Child {
     /// Sends `stop` to all processes of the command, waits until they have ended, and kills them after `grace`.
     /// Processes of other users cannot be killed, so it waits for their end.
     pub async fn end_within(&mut self, stop: Stop, grace: Duration) -> Exit {
-        // The watcher must finish this if `kapu` is killed or stopped. By then, it cannot find the orphans itself.
-        for group in self.groups.find_all_to_stop().to_vec() {
+        // If `kapu` is killed or suspended, the watcher stops these groups. It would take an old orphan for a daemon.
+        for group in self.groups.include_all().to_vec() {
             self.tell(Message::Note(group));
         }
         self.groups.signal(stop.signal());

@@ -203,7 +203,7 @@ async fn serve(config: ServeConfig, mut signals: Signals, with_parent: bool) -> 
         failure = &mut failed => ended(failure),
         failure = rivals => Err(failure),
         never = start::settle(&node, &config, &credentials) => match never {},
-        // In a container, a probe that times out leaves its processes to the node.
+        // As process 1 of a container, the node inherits orphans, for example from a health check that timed out.
         never = reap_all() => match never {},
         _ = signals.next() => Ok(Exit::Yes),
         () = parent_gone => Ok(Exit::Yes),

@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use std::future::pending;
 use std::time::Duration;
 
-use crate::cli::child::{Change, Child, Lease, SIGNAL_EFFECT_MIN};
+use crate::cli::child::{Change, Child, Lease};
 use crate::cli::duration;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::holder::describe_process;
@@ -22,6 +22,8 @@ use crate::clock::{Clock as _, SUSPEND_CHECK, SystemClock};
 const LEASE_SENT_EVERY_MIN: Duration = Duration::from_millis(10);
 /// The maximum interval.
 const LEASE_SENT_EVERY_MAX: Duration = SUSPEND_CHECK;
+/// A command that ends within this time after a signal was ended by it, also if --grace is shorter.
+const SIGNAL_EFFECT_MIN: Duration = Duration::from_secs(5);
 /// The error after the watcher has stopped the command. That may exit with 0 although its work is incomplete.
 const RENEWED_TOO_LATE: &str =
     "the command was stopped, because its lease was renewed too late; if that repeats, choose a longer --ttl";
@@ -134,7 +136,8 @@ fn variables(guards: &LockGuards) -> [(&'static str, OsString); 4] {
 /// Waits for the end of the command, forwards signals to it, and stops it if the lock is lost.
 async fn attend(mut child: Child, guards: &LockGuards, signals: &mut Signals, times: Times) -> Result<Exit, Failure> {
     let grace = times.grace;
-    // An end of the command is the effect of a forwarded signal, until it was seen to run after `signal_until`.
+    // While `signal_until` is set, an exit counts as the effect of a forwarded signal. It is cleared only while the
+    // command runs, because `kapu` may stall and see the exit late.
     let (mut warned, mut signal_until) = (false, None);
     let time_over = SystemClock.sleep(times.at_most.unwrap_or(Duration::MAX));
     tokio::pin!(time_over);

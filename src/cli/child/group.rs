@@ -12,8 +12,9 @@ use crate::clock::{Clock, SystemClock};
 /// How often to check whether a group has ended: the kernel does not report it.
 pub const POLL: Duration = Duration::from_millis(20);
 
-/// A command that ends within this time after a signal was ended by it, also if --grace is shorter.
-pub const SIGNAL_EFFECT_MIN: Duration = Duration::from_secs(5);
+/// A group in another session is stopped with the command for this time after its parent has ended. Later it counts as
+/// a daemon.
+const DAEMON_AFTER: Duration = Duration::from_secs(5);
 
 /// A process group, identified by its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +102,7 @@ impl Groups {
         }
     }
 
-    /// Like [`Groups::search`], with the groups in other sessions. Call this only when the command is about to end.
+    /// Adds all new groups, also those in other sessions. Call this only when the command is about to end.
     pub fn search_all(&mut self) {
         self.search_for(|_| true);
     }
@@ -161,18 +162,18 @@ impl Groups {
     }
 
     /// Includes the groups in other sessions that were noted, or had their parents within the last
-    /// [`SIGNAL_EFFECT_MIN`]. Returns all groups except for the command's own.
-    pub fn find_all_to_stop(&mut self) -> &[Group] {
+    /// [`DAEMON_AFTER`]. Returns all groups except for the command's own.
+    pub fn include_all(&mut self) -> &[Group] {
         // A signal may not have passed through `kapu`. For example, Ctrl-C ends `su -c`, but not the work below it.
-        self.note_with_parent_at(SystemClock.now().saturating_sub(SIGNAL_EFFECT_MIN));
+        self.note_with_parent_at(SystemClock.now().saturating_sub(DAEMON_AFTER));
         self.include_noted();
         self.search_all();
         &self.descendants
     }
 
-    /// Sends a signal to all groups, after [`Groups::find_all_to_stop`].
+    /// Sends a signal to all groups, after [`Groups::include_all`].
     pub fn signal(&mut self, signal: Signal) {
-        self.find_all_to_stop();
+        self.include_all();
         self.all().for_each(|group| group.signal(signal));
     }
 
