@@ -396,8 +396,6 @@ pub const DESCRIPTORS_MIN: usize = 96;
 pub const THREADS_MIN: usize = 16;
 /// The file descriptors that are reserved for peer connections, files, listeners and the runtime.
 pub const DESCRIPTORS_RESERVED: usize = 2 * PEER_CONNECTIONS_MAX;
-/// The maximum time in which a new connection must start HTTP, in milliseconds. After that it is closed.
-pub const CONNECTION_START_MS: u64 = 5000;
 /// A connection of HTTP/1.1 is closed if its client answers no TCP probe, or has no room for more bytes, for this time.
 pub const HTTP1_SILENT_MS: u32 = 20_000;
 /// The connections that wait until a port accepts them. Above it, a client waits a second for each new attempt. The
@@ -413,8 +411,6 @@ pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(2);
 pub const FORWARD_PING_INTERVAL: Duration = Duration::from_millis(500);
 /// It is closed after this time without a reply. So a node replaces a dead one after 2.5 s, half of a lease of 5 s.
 pub const FORWARD_PING_TIMEOUT: Duration = Duration::from_secs(2);
-/// The number of TLS handshakes of a port that compute before other tasks get their turn.
-pub const HANDSHAKES_MAX: usize = 8;
 /// A connection that is not authenticated yet is closed after this number of bytes.
 pub const STRANGER_BYTES_MAX: usize = 64 * 1024;
 /// The same for refused calls.

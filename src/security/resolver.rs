@@ -2,6 +2,10 @@
 //!
 //! The lookup has its own timeout. If it shared the short one for connecting, slow DNS would prevent all connections.
 //! No result is kept for a later connection: by then, the address may belong to another cluster.
+//!
+//! A name may have a bad address. If TCP fails there, the connection tries the next address. If a node accepts the
+//! connection and then hangs, the next connection begins with another address. A client opens that second connection
+//! already after [`limits::SECOND_ADDRESS_AFTER`].
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -21,12 +25,11 @@ use tower::ServiceExt as _;
 use crate::clock::Clock;
 use crate::limits;
 
-/// Lets each connection to a name begin with another of its addresses. One of them may accept connections, but belong
-/// to a node that hangs, or to a wrong one.
+/// Resolves names, and rotates their addresses, so that a node that hangs is not always tried first.
 #[derive(Debug, Default)]
 pub struct Resolver {
     /// The addresses with which connections have begun, the latest last.
-    turns: Mutex<VecDeque<SocketAddr>>,
+    firsts: Mutex<VecDeque<SocketAddr>>,
     /// The number of calls of [`Resolver::resolve`] in progress.
     waiting: AtomicUsize,
 }
@@ -36,11 +39,12 @@ pub struct Resolver {
 pub struct Destination {
     pub(super) uri: Uri,
     addresses: Vec<SocketAddr>,
-    /// Whether the next connection would begin with an address that has not had its turn.
-    pub has_untried: bool,
+    /// Whether no connection has begun with the second address yet.
+    pub second_was_never_first: bool,
 }
 
 impl Resolver {
+    /// Looks up `host:port` for one connection. Each call puts another address first.
     pub async fn resolve(&self, address: &str, clock: &dyn Clock) -> io::Result<Destination> {
         let uri: Uri = format!("http://{address}").parse().map_err(io::Error::other)?;
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
@@ -50,13 +54,13 @@ impl Resolver {
         Ok(self.reorder(Destination {
             uri,
             addresses,
-            has_untried: false,
+            second_was_never_first: false,
         }))
     }
 
-    /// The same addresses for another connection.
+    /// The same addresses for another connection, with another one first.
     pub fn reorder(&self, mut to: Destination) -> Destination {
-        to.has_untried = self.take_turn(&mut to.addresses);
+        to.second_was_never_first = self.rotate(&mut to.addresses);
         to
     }
 
@@ -64,17 +68,17 @@ impl Resolver {
         self.waiting.load(Relaxed) > 0
     }
 
-    /// Puts the address first whose turn was longest ago. Returns whether another one has never had its turn.
-    fn take_turn(&self, addresses: &mut [SocketAddr]) -> bool {
-        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
-        addresses.sort_by_cached_key(|address| turns.iter().position(|turn| turn == address));
+    /// Begins with the address that was first longest ago. Returns whether the second one has never been first.
+    fn rotate(&self, addresses: &mut [SocketAddr]) -> bool {
+        let mut firsts = self.firsts.lock().unwrap_or_else(PoisonError::into_inner);
+        addresses.sort_by_cached_key(|address| firsts.iter().position(|known| known == address));
         let [first, second, ..] = *addresses else { return false };
-        turns.retain(|turn| *turn != first);
-        turns.push_back(first);
-        if turns.len() > limits::ADDRESS_TURNS_MAX {
-            turns.pop_front();
+        firsts.retain(|known| *known != first);
+        firsts.push_back(first);
+        if firsts.len() > limits::FIRST_ADDRESSES_MAX {
+            firsts.pop_front();
         }
-        !turns.contains(&second)
+        !firsts.contains(&second)
     }
 }
 
@@ -145,8 +149,8 @@ mod tests {
         let resolver = Resolver::default();
         let turns = [[2, 1, 3], [2, 3, 1], [3, 2, 1], [1, 3, 2]].map(|ports| {
             let mut addresses = addresses(ports);
-            let has_untried = resolver.take_turn(&mut addresses);
-            (addresses[0].port(), has_untried)
+            let second_was_never_first = resolver.rotate(&mut addresses);
+            (addresses[0].port(), second_was_never_first)
         });
         assert_eq!(turns, [(2, true), (3, true), (1, false), (2, false)]);
     }
@@ -155,9 +159,9 @@ mod tests {
     fn the_oldest_turns_are_forgotten_at_the_limit() {
         let resolver = Resolver::default();
         for port in 1..=2000 {
-            resolver.take_turn(&mut addresses([port, 0]));
+            resolver.rotate(&mut addresses([port, 0]));
         }
-        assert_eq!(resolver.turns.lock().unwrap().len(), limits::ADDRESS_TURNS_MAX);
+        assert_eq!(resolver.firsts.lock().unwrap().len(), limits::FIRST_ADDRESSES_MAX);
     }
 
     /// The result and the number of lookups, if they take these numbers of seconds.

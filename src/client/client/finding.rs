@@ -205,27 +205,28 @@ impl Client {
         if let Some(denied) = refusals.into_iter().nth(core.endpoints.len() / 2) {
             return Err(ClientError::Denied(denied));
         }
-        self.keep_reasons(&choice, &answers_by, timeout).await;
+        let reasons = self.diagnose(&choice, &answers_by, timeout).await;
+        *lock(&core.reasons) = reasons;
         Ok(None)
     }
 
-    /// Keeps in the core why the cluster is not known yet. Each endpoint has the reason of its failure, or `None`.
-    async fn keep_reasons(
+    /// Finds out why the cluster is not known yet. Each endpoint has the reason of its failure, or `None`.
+    async fn diagnose(
         &self,
         choice: &ClusterChoice<'_>,
         answers_by: &[(Endpoint, Option<String>)],
         timeout: Duration,
-    ) {
+    ) -> Reasons {
         let core = &*self.core;
         let answers = answers_by
             .iter()
             .map(|(endpoint, reason)| (endpoint.as_str(), reason.as_deref()));
         let answers = count_answers(answers);
         let Some((replied, _)) = answers_by.iter().find(|(_, reason)| reason.is_none()) else {
-            *lock(&core.reasons) = Reasons::Other(answers);
-            return;
+            return Reasons::Other(answers);
         };
         // Only the full status has the leaders. With many partitions, it is too large to request it at each start.
+        // The brief ones may have taken half of the timeout, and this one must end before the rest is over.
         let status = match choice.is_one_cluster() {
             true => core
                 .env
@@ -235,10 +236,10 @@ impl Client {
                 .ok(),
             false => None,
         };
-        *lock(&core.reasons) = match status.as_ref().and_then(without_leader) {
+        match status.as_ref().and_then(without_leader) {
             Some(partition) => Reasons::NoLeader(format!("partition {partition} has no leader: {answers}")),
             None => Reasons::Other(format!("{}; {answers}", choice.explain())),
-        };
+        }
     }
 }
 

@@ -36,7 +36,7 @@ impl Connection {
         tokio::select! {
             biased;
             answer = ask => answer,
-            () = timer => Err(AdminError::Unknown("no answer in time".to_owned())),
+            () = timer => Err(AdminError::Unknown(self.timeout_reason("no answer in time"))),
         }
     }
 }

@@ -162,7 +162,7 @@ impl Connection {
         let pipeline = tokio::select! {
             biased;
             pipeline = self.pipeline() => pipeline?,
-            () = &mut *timer => return Err(self.unreachable(self.dns_or("the timeout ended before a connection was open"))),
+            () = &mut *timer => return Err(self.unreachable(self.timeout_reason("the timeout ended before a connection was open"))),
         };
         let permit = tokio::select! {
             biased;
@@ -192,7 +192,7 @@ impl Connection {
         tokio::select! {
             biased;
             status = ask => status,
-            () = timer => Err(self.lost(self.dns_or("no reply within the timeout"))),
+            () = timer => Err(self.lost(self.timeout_reason("no reply within the timeout"))),
         }
     }
 
@@ -241,11 +241,11 @@ impl Connection {
                 Some(Err(error)) => error.clone(),
                 Some(Ok(())) => self.unreachable("it has closed the connection".to_owned()),
                 None if is_dropped(&end) => self.unreachable(TASK_DROPPED.to_owned()),
-                None => self.unreachable(self.dns_or("it does not answer")),
+                None => self.unreachable(self.timeout_reason("it does not answer")),
             })
     }
 
-    /// The same for a call that is meant for this endpoint, and cannot go to another node.
+    /// Like [`Self::pipeline`], but waits for a slow DNS lookup. For status requests, which cannot go to another node.
     async fn pipeline_despite_slow_dns(self: &Arc<Self>) -> Result<Arc<Pipeline>, CallError> {
         let result = self.pipeline().await;
         let attempt = self.last_attempt.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -305,7 +305,7 @@ impl Connection {
         tokio::select! {
             biased;
             opened = &mut first => return opened,
-            () = self.clock.sleep(limits::SECOND_ADDRESS_AFTER), if to.has_untried => {}
+            () = self.clock.sleep(limits::SECOND_ADDRESS_AFTER), if to.second_was_never_first => {}
         }
         // The first connection continues, because all nodes may be slow.
         let second = Box::pin(self.open_at(self.resolver.reorder(to)));
@@ -372,10 +372,10 @@ impl Connection {
         unauthenticated(reason)
     }
 
-    /// The reason for a timeout.
-    fn dns_or(&self, other: &str) -> String {
+    /// Names DNS if the connection still waits for it.
+    pub(super) fn timeout_reason(&self, default: &str) -> String {
         let is_dns = self.resolver.waits_for_dns() && self.live().is_none();
-        if is_dns { SLOW_DNS } else { other }.to_owned()
+        if is_dns { SLOW_DNS } else { default }.to_owned()
     }
 
     fn unreachable(&self, reason: String) -> CallError {
