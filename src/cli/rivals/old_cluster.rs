@@ -211,9 +211,10 @@ fn failed_endpoints(address: &str, mut replies: BTreeMap<String, Reply>) -> Vec<
 
 /// Whether a process listens at `address`. The system accepts connections for a process that hangs.
 async fn accepts_connections(address: &str) -> bool {
+    let sockets = Vec::from_iter(resolve_in_time(&SystemClock, address).await.unwrap_or_default());
     tokio::select! {
         biased;
-        connected = TcpStream::connect(address) => connected.is_ok(),
+        connected = TcpStream::connect(&sockets[..]) => connected.is_ok(),
         () = SystemClock.sleep(CONNECT_TIMEOUT) => false,
     }
 }
