@@ -22,8 +22,6 @@ use crate::security::{Credentials, Tls, read_file};
 use crate::status::NodeStatus;
 use crate::types::ClusterId;
 
-/// The timeout of a search, and that of the status of one address. Only slow DNS needs most of it.
-const TIMEOUT: Duration = limits::LOOKUP_TIMEOUT.saturating_add(Duration::from_secs(5));
 /// The pause after an announcement has failed. It doubles, so that a registry that is gone does not fill the log.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -84,17 +82,18 @@ impl Methods {
     }
 
     /// The cluster with the name or the id `wanted`, and the client addresses of its members that reply. The error says
-    /// why there is none, or more than one.
+    /// why there is none, or more than one. `timeout` applies to the search, and then to the status of each address.
     pub async fn find_cluster(
         &self,
         wanted: &str,
         credentials: &Credentials,
+        timeout: Duration,
     ) -> Result<(ClusterId, Vec<String>), String> {
         let (mut addresses, mut reasons) = (BTreeSet::new(), Vec::new());
         for ((text, _), found) in self
             .0
             .iter()
-            .zip(join_all(self.0.iter().map(|(_, method)| find(&**method))).await)
+            .zip(join_all(self.0.iter().map(|(_, method)| find(&**method, timeout))).await)
         {
             match found {
                 Ok(found) if found.is_empty() => reasons.push(format!(
@@ -107,7 +106,7 @@ impl Methods {
         let mut clusters = BTreeMap::<_, Vec<_>>::new();
         for (address, status) in addresses
             .iter()
-            .zip(join_all(addresses.iter().map(|address| status_at(address, credentials))).await)
+            .zip(join_all(addresses.iter().map(|address| status_at(address, credentials, timeout))).await)
         {
             match status.and_then(|status| check_member(status, wanted)) {
                 Ok(status) => clusters
@@ -134,19 +133,19 @@ impl Methods {
     }
 }
 
-async fn find(method: &dyn Discovery) -> io::Result<Vec<String>> {
+async fn find(method: &dyn Discovery, timeout: Duration) -> io::Result<Vec<String>> {
     tokio::select! {
         biased;
         found = method.find() => found,
-        () = SystemClock.sleep(TIMEOUT) => Err(io::ErrorKind::TimedOut.into()),
+        () = SystemClock.sleep(timeout) => Err(io::ErrorKind::TimedOut.into()),
     }
 }
 
 /// The status of the node that has `address` as either of its two ports.
-async fn status_at(address: &str, credentials: &Credentials) -> Result<NodeStatus, String> {
+async fn status_at(address: &str, credentials: &Credentials, timeout: Duration) -> Result<NodeStatus, String> {
     check_address("the address", address).map_err(|_| "it is not host:port")?;
     let calls = [GrpcCaller::new, GrpcCaller::between_nodes]
-        .map(|new| new(Arc::new(SystemClock), Arc::new(TokioSpawn), credentials.clone()).status(address, TIMEOUT));
+        .map(|new| new(Arc::new(SystemClock), Arc::new(TokioSpawn), credentials.clone()).status(address, timeout));
     let [as_client, as_peer] = calls;
     match as_client.await {
         Ok(status) => Ok(status),

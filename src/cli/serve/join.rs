@@ -13,6 +13,7 @@ use crate::clock::{Clock as _, SystemClock};
 use crate::config::check_reachable;
 use crate::env::Env;
 use crate::error::CallError;
+use crate::limits;
 use crate::node::{JoinError, Node, NodeBuilder};
 use crate::security::Credentials;
 use crate::status::NodeStatus;
@@ -21,6 +22,10 @@ use crate::storage::{self, Home};
 /// The pause between two attempts to reach the cluster.
 const STATUS_PAUSE: Duration = Duration::from_millis(250);
 
+/// The timeout of each step of the search of a member. It is short, because a member also starts without a result.
+const MEMBER_SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for a new node, which must wait for slow DNS.
+const NEW_SEARCH_TIMEOUT: Duration = MEMBER_SEARCH_TIMEOUT.saturating_add(limits::LOOKUP_TIMEOUT);
 /// How long a node tries the addresses that it has found, before it searches again.
 const ATTEMPT_MAX: Duration = Duration::from_secs(12);
 /// The pause between two searches.
@@ -59,7 +64,10 @@ pub async fn join(
         (Some(home), methods) => {
             let endpoints = match methods {
                 None => endpoints.to_vec(),
-                Some(methods) => match methods.find_cluster(&home.cluster_id.to_string(), credentials).await {
+                Some(methods) => match methods
+                    .find_cluster(&home.cluster_id.to_string(), credentials, MEMBER_SEARCH_TIMEOUT)
+                    .await
+                {
                     Ok((_, members)) => members,
                     Err(reason) => {
                         note(format_args!(
@@ -119,7 +127,7 @@ async fn search_until_admitted(
 ) -> Result<Client, Failure> {
     let (mut wanted, mut said) = (config.cluster.as_ref().unwrap_or(&config.node.cluster).clone(), None);
     loop {
-        let (cluster, members) = match methods.find_cluster(&wanted, credentials).await {
+        let (cluster, members) = match methods.find_cluster(&wanted, credentials, NEW_SEARCH_TIMEOUT).await {
             Ok(found) => found,
             Err(reason) => {
                 if said.as_ref() != Some(&reason) {
