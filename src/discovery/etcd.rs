@@ -80,22 +80,20 @@ impl Etcd {
     }
 
     /// Renews the key, or creates it. A `put` each time would fill the history of etcd.
-    async fn keep(&self, key: &str) -> io::Result<()> {
-        // One lookup for all calls, so that the lease also lasts with slow DNS.
-        let server = self.resolver.resolve(&self.server, &SystemClock).await?;
-        let found = parse(&self.call(&server, "kv/range", json!({ "key": key })).await?)?;
+    async fn keep(&self, server: &Destination, key: &str) -> io::Result<()> {
+        let found = parse(&self.call(server, "kv/range", json!({ "key": key })).await?)?;
         if let Some(lease) = found.kvs.into_iter().find_map(|pair| pair.lease) {
             return self
-                .call(&server, "lease/keepalive", json!({ "ID": lease }))
+                .call(server, "lease/keepalive", json!({ "ID": lease }))
                 .await
                 .map(drop);
         }
         let granted = parse(
             &self
-                .call(&server, "lease/grant", json!({ "TTL": 3 * INTERVAL.as_secs() }))
+                .call(server, "lease/grant", json!({ "TTL": 3 * INTERVAL.as_secs() }))
                 .await?,
         )?;
-        self.call(&server, "kv/put", json!({ "key": key, "lease": granted.lease }))
+        self.call(server, "kv/put", json!({ "key": key, "lease": granted.lease }))
             .await
             .map(drop)
     }
@@ -157,7 +155,10 @@ impl Discovery for Etcd {
     fn announce<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Infallible>> {
         Box::pin(async move {
             loop {
-                self.keep(&self.key(&format!("/{address}"))).await?;
+                // One lookup for all calls, so that the lease also lasts if a lookup takes 5 s.
+                let server = self.resolver.resolve(&self.server, &SystemClock).await?;
+                self.keep(&server, &self.key(&format!("/{address}"))).await?;
+                self.resolver.keep_order(&server);
                 SystemClock.sleep(INTERVAL).await;
             }
         })

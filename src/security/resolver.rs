@@ -64,6 +64,13 @@ impl Resolver {
         to
     }
 
+    /// Takes back the rotation for `to`, because its connection has worked. For callers that connect again and again.
+    #[cfg(feature = "discovery")]
+    pub fn keep_order(&self, to: &Destination) {
+        let mut firsts = self.firsts.lock().unwrap_or_else(PoisonError::into_inner);
+        firsts.retain(|known| Some(known) != to.addresses.first());
+    }
+
     pub fn waits_for_dns(&self) -> bool {
         self.waiting.load(Relaxed) > 0
     }
@@ -153,6 +160,25 @@ mod tests {
             (addresses[0].port(), second_was_never_first)
         });
         assert_eq!(turns, [(2, true), (3, true), (1, false), (2, false)]);
+    }
+
+    /// Symptom: each second renewal in a registry went to a server that hung, and the lease there ended.
+    #[cfg(feature = "discovery")]
+    #[test]
+    fn an_address_that_has_worked_stays_first() {
+        let resolver = Resolver::default();
+        let ports = [false, true, true].map(|works| {
+            let to = resolver.reorder(Destination {
+                uri: Uri::default(),
+                addresses: addresses([1, 2, 3]),
+                second_was_never_first: false,
+            });
+            if works {
+                resolver.keep_order(&to);
+            }
+            to.addresses[0].port()
+        });
+        assert_eq!(ports, [1, 2, 2]);
     }
 
     #[test]
