@@ -19,6 +19,8 @@ pub const CONNECTION_START_MS: u64 = 5000;
 pub const HANDSHAKES_MAX: usize = 8;
 /// With TLS, this replaces [`CONNECTION_START_MS`] at the port for clients: thousands of them may connect at once.
 pub const CLIENT_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
-/// After this time, a client opens a second connection to another address of the name, because the first node may hang.
-/// It does so only while an address has never been first.
-pub const SECOND_ADDRESS_AFTER: Duration = Duration::from_millis(750);
+/// After this time, a client also connects to the next address of the name, because the first node may hang. It does so
+/// only while an address has never been first.
+pub const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(750);
+/// The number of such connections that are being opened at the same time. Each may cost the nodes a TLS handshake.
+pub const ADDRESSES_AT_ONCE_MAX: usize = 3;

@@ -4,8 +4,8 @@
 //! No result is kept for a later connection: by then, the address may belong to another cluster.
 //!
 //! A name may have a bad address. If TCP fails there, the connection tries the next address. If a node accepts the
-//! connection and then hangs, the next connection begins with another address. A client opens that second connection
-//! already after [`limits::SECOND_ADDRESS_AFTER`].
+//! connection and then hangs, the next connection begins with another address. A client opens that next connection
+//! already after [`limits::NEXT_ADDRESS_AFTER`].
 
 use std::collections::VecDeque;
 use std::convert::Infallible;

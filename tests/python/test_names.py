@@ -107,11 +107,12 @@ class TestInside:
     @pytest.mark.parametrize("kind", [Cluster, SecureCluster])
     def test_a_client_gets_past_an_address_that_hangs(self, tmp_path, dns, kind):
         """Symptom: each attempt began with the same address, and ended there."""
-        dns.addresses, port = ["127.0.0.1", "127.0.0.2"], int(free_address().split(":")[1])
-        with kind(tmp_path, []) as cluster, socket.create_server(("127.0.0.1", port)):
-            Relay(f"127.0.0.2:{port}", cluster.addresses[0])
+        # The first address refuses connections, so two attempts end at the second one.
+        dns.addresses, port = ["127.0.0.1", "127.0.0.2", "127.0.0.3"], int(free_address().split(":")[1])
+        with kind(tmp_path, []) as cluster, socket.create_server(("127.0.0.2", port)):
+            Relay(f"127.0.0.3:{port}", cluster.addresses[0])
             tls = ["--tls-dir", cluster.certs / "admin"] if kind is SecureCluster else []
-            kapu("lock", "a", "--endpoints", f"kapu.test:{port}", *tls, "--", "true")
+            kapu("try-lock", "a", "--endpoints", f"kapu.test:{port}", *tls)
 
     def test_a_slow_handshake_is_not_given_up_for_the_next_address(self, tmp_path, dns):
         dns.addresses, port = ["127.0.0.2", "127.0.0.3", "127.0.0.4", "127.0.0.5"], free_address().split(":")[1]

@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::select_ok;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use http::Uri;
 use http::uri::PathAndQuery;
 use prost::Message as _;
@@ -300,16 +301,26 @@ impl Connection {
 
     async fn open(&self) -> Result<Pipeline, CallError> {
         let to = self.resolver.resolve(&self.endpoint, &*self.clock).await;
-        let to = to.map_err(|error| self.unreachable(error.to_string()))?;
-        let mut first = Box::pin(self.open_at(to.clone()));
-        tokio::select! {
-            biased;
-            opened = &mut first => return opened,
-            () = self.clock.sleep(limits::SECOND_ADDRESS_AFTER), if to.second_was_never_first => {}
+        let mut to = to.map_err(|error| self.unreachable(error.to_string()))?;
+        // Earlier connections continue beside later ones, because all nodes may be slow.
+        let mut opening = FuturesUnordered::from_iter([self.open_at(to.clone())]);
+        let (mut pause, mut first_error) = (self.clock.sleep(limits::NEXT_ADDRESS_AFTER), None);
+        loop {
+            let may_add = to.second_was_never_first && opening.len() < limits::ADDRESSES_AT_ONCE_MAX;
+            tokio::select! {
+                biased;
+                Some(opened) = opening.next() => match opened {
+                    Ok(pipeline) => return Ok(pipeline),
+                    Err(error) if opening.is_empty() => return Err(first_error.unwrap_or(error)),
+                    Err(error) => first_error = first_error.or(Some(error)),
+                },
+                () = &mut pause, if may_add => {
+                    to = self.resolver.reorder(to);
+                    opening.push(self.open_at(to.clone()));
+                    pause = self.clock.sleep(limits::NEXT_ADDRESS_AFTER);
+                }
+            }
         }
-        // The first connection continues, because all nodes may be slow.
-        let second = Box::pin(self.open_at(self.resolver.reorder(to)));
-        Ok(select_ok([first, second]).await?.0)
     }
 
     /// The timeout is for the connection and the stream together: a suspended node accepts connections but sends
