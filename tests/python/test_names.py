@@ -76,11 +76,12 @@ def use_names(cluster, old="", new=""):
         node.flags += ["--advertise", by_name(node.address)]
 
 
-def test_in_a_network_of_their_own():
+def test_in_a_network_of_their_own(tmp_path):
     mounts = "for name in resolv.conf nsswitch.conf; do mount --bind /dev/null /etc/$name || exit; done"
     if os.system(f"{' '.join(OWN_NETWORK)} sh -c '{mounts}' 2>/dev/null") != 0:
         pytest.skip("cannot create a network with its own name server here")
-    command = [*OWN_NETWORK, sys.executable, "-m", "pytest", f"{__file__}::TestInside"]
+    # Inside, the user is root, but may not use the temporary folder of the real root.
+    command = [*OWN_NETWORK, sys.executable, "-m", "pytest", f"--basetemp={tmp_path}/inside", f"{__file__}::TestInside"]
     subprocess.run(command, env=os.environ | {"KAPU_OWN_NAME_SERVER": "1"}, check=True)
 
 
