@@ -308,7 +308,7 @@ impl Child {
         for group in self.groups.include_all().to_vec() {
             self.tell(Message::Note(group));
         }
-        self.groups.signal(stop.signal());
+        self.groups.signal_known(stop.signal());
         if !self.ends_within(grace).await {
             self.groups.signal(Signal::KILL);
             // What was killed needs a moment to end.

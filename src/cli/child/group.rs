@@ -174,6 +174,11 @@ impl Groups {
     /// Sends a signal to all groups, after [`Groups::include_all`].
     pub fn signal(&mut self, signal: Signal) {
         self.include_all();
+        self.signal_known(signal);
+    }
+
+    /// Sends a signal to the groups that are already included, without a search.
+    pub fn signal_known(&self, signal: Signal) {
         self.all().for_each(|group| group.signal(signal));
     }
 
