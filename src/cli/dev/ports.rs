@@ -2,7 +2,8 @@
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::time::Duration;
+
+use crate::limits::CONNECT_TIMEOUT;
 
 /// Returns `count` different loopback addresses with free ports. Another process may take a port before it is used.
 ///
@@ -23,7 +24,7 @@ pub fn free_addresses(count: usize) -> io::Result<Vec<String>> {
 
 /// Linux lets a process listen at the loopback address even if that interface is down, as it is in a new sandbox.
 fn check_reachable(listener: &TcpListener) -> io::Result<()> {
-    match TcpStream::connect_timeout(&listener.local_addr()?, Duration::from_secs(1)) {
+    match TcpStream::connect_timeout(&listener.local_addr()?, CONNECT_TIMEOUT) {
         Err(error) if error.kind() == io::ErrorKind::NetworkUnreachable => Err(io::Error::new(
             error.kind(),
             "127.0.0.1 is unreachable, so the loopback interface is probably down; run `ip link set lo up`",
@@ -35,6 +36,7 @@ fn check_reachable(listener: &TcpListener) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+    use std::time::Duration;
 
     use super::*;
     use crate::clock::{Clock as _, SystemClock};

@@ -249,12 +249,14 @@ impl Connection {
     /// Like [`Self::pipeline`], but waits for a slow DNS lookup. For status requests, which cannot go to another node.
     async fn pipeline_despite_slow_dns(self: &Arc<Self>) -> Result<Arc<Pipeline>, CallError> {
         let result = self.pipeline().await;
-        let attempt = self.last_attempt.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let Some(mut attempt) = attempt.filter(|_| result.is_err() && self.resolver.waits_for_dns()) else {
+        if result.is_ok() || !self.resolver.waits_for_dns() {
             return result;
-        };
-        // This fails if the task of the attempt is gone. The next line reports that.
-        let _ = attempt.end.wait_for(Option::is_some).await;
+        }
+        let attempt = self.last_attempt.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(mut attempt) = attempt {
+            // This fails if the task of the attempt is gone. The call below reports that.
+            let _ = attempt.end.wait_for(Option::is_some).await;
+        }
         self.pipeline().await
     }
 
