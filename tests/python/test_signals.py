@@ -1,5 +1,6 @@
 """Which signals stop a node or a command, and how fast."""
 
+import contextlib
 import os
 import select
 import shutil
@@ -9,6 +10,8 @@ import subprocess
 import pytest
 
 from nodes import LONG_MS, TIMEOUT, Cluster, environment, poll, running
+
+needs_setsid = pytest.mark.skipif(not shutil.which("setsid"), reason="needs util-linux")
 
 
 @pytest.fixture(autouse=True)
@@ -70,7 +73,7 @@ def test_kapu_lock_runs_its_command_although_its_parent_blocks_signals(follower,
     assert subprocess.run(command, env=environment(), preexec_fn=block, timeout=TIMEOUT).returncode == 7
 
 
-@pytest.mark.skipif(not shutil.which("setsid"), reason="needs util-linux")
+@needs_setsid
 @pytest.mark.parametrize("trap, code", [("", 128 + signal.SIGUSR1), ("trap 'exit 0' USR1", 0)])
 def test_background_work_is_stopped_if_sigusr1_has_ended_its_script(follower, name, trap, code):
     """Symptom: the signal interrupted the `wait` of a script, and its server ran beside the next holder."""
@@ -90,15 +93,22 @@ def await_search(node, name):
         poll(lambda: left.append(node.holder(name)["expires_in_ms"]) or left[-1] > left[-2] + 1000)
 
 
-@pytest.mark.skipif(not shutil.which("setsid"), reason="needs util-linux")
+@contextlib.contextmanager
+def orphaned_work(node, name, template):
+    """Runs a script under a lock, with the work in place of `{}`. Kills the parent of the work after a search."""
+    work = "trap 'echo stopped; exit' TERM; echo \\$PPID; read line; echo alive"
+    script = template.format(f'sh -c "{work}"')
+    with running("lock", name, "--ttl", "9s", "--endpoints", node.address, "--", "sh", "-c", script) as process:
+        parent = int(process.stdout.readline())
+        await_search(node, name)
+        os.kill(parent, signal.SIGKILL)
+        yield process
+
+
+@needs_setsid
 def test_work_in_another_session_ends_with_a_command_that_got_its_signal_directly(follower, name):
     """Symptom: after Ctrl-C, the work below `su -c` ran beside the next holder."""
-    work = "trap 'echo stopped; exit' TERM; echo \\$PPID; read line; echo alive"
-    script = f'setsid sh -c "{work}"; true'
-    with running("lock", name, "--ttl", "9s", "--endpoints", follower.address, "--", "sh", "-c", script) as process:
-        shell = int(process.stdout.readline())
-        await_search(follower, name)
-        os.kill(shell, signal.SIGKILL)
+    with orphaned_work(follower, name, "setsid {}; true") as process:
         assert process.wait(TIMEOUT) == 137
         assert process.communicate(b"\n", TIMEOUT)[0] == b"stopped\n"
 
@@ -118,22 +128,17 @@ def test_many_groups_and_signals_do_not_delay_the_end_after_kapu_is_killed(follo
         assert follower.holder(name) is not None
 
 
-@pytest.mark.skipif(not shutil.which("setsid"), reason="needs util-linux")
+@needs_setsid
 def test_work_in_another_session_ends_if_kapu_is_killed_soon_after_its_parent(follower, name):
     """Symptom: Ctrl-C ended `su -c`, `kapu` was killed while the script cleaned up, and the work continued."""
-    work = "trap 'echo stopped; exit' TERM; echo \\$PPID; read line; echo alive"
-    script = f'setsid -fw sh -c "{work}"; echo cleaning; read line'
-    with running("lock", name, "--ttl", "9s", "--endpoints", follower.address, "--", "sh", "-c", script) as process:
-        parent = int(process.stdout.readline())
-        await_search(follower, name)
-        os.kill(parent, signal.SIGKILL)
+    with orphaned_work(follower, name, "setsid -fw {}; echo cleaning; read line") as process:
         assert process.stdout.readline() == b"cleaning\n"
         process.kill()
         assert select.select([process.stdout], [], [], TIMEOUT)[0]
         assert process.stdout.readline() == b"stopped\n"
 
 
-@pytest.mark.skipif(not shutil.which("setsid"), reason="needs util-linux")
+@needs_setsid
 def test_work_in_another_session_ends_if_kapu_is_killed_late_in_its_grace(follower, name):
     """Symptom: the work ignored SIGTERM, the watcher did not know it any more, and it ran beside the next holder."""
     work = "trap 'echo asked' TERM; echo ready; read line; read line; read line; echo alive"
