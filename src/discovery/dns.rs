@@ -3,7 +3,9 @@
 use std::io;
 
 use super::{BoxFuture, Discovery};
+use crate::clock::SystemClock;
 use crate::limits::DISCOVERED_MAX;
+use crate::security::look_up;
 
 /// All addresses of `name:port`, from the resolver of the system.
 #[derive(Debug)]
@@ -12,7 +14,7 @@ pub struct Dns(pub String);
 impl Discovery for Dns {
     fn find(&self) -> BoxFuture<'_, io::Result<Vec<String>>> {
         Box::pin(async {
-            let found = tokio::net::lookup_host(&self.0).await?;
+            let found = look_up(&self.0, &SystemClock).await?.into_iter();
             Ok(found.take(DISCOVERED_MAX).map(|address| address.to_string()).collect())
         })
     }

@@ -44,6 +44,8 @@ pub use file::FileError;
 pub(crate) use file::check_pem_lines;
 #[cfg(feature = "cli")]
 pub(crate) use file::read as read_file;
+#[cfg(feature = "discovery")]
+pub(crate) use resolver::look_up;
 pub(crate) use resolver::{Destination, Resolver};
 pub(crate) use stream::{Stream, TlsFailure};
 pub use tls::{NODE_NAME_DEFAULT, Tls};

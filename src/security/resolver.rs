@@ -19,7 +19,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::{TcpStream, ToSocketAddrs, lookup_host};
 use tower::ServiceExt as _;
 
 use crate::clock::Clock;
@@ -49,8 +49,7 @@ impl Resolver {
         let uri: Uri = format!("http://{address}").parse().map_err(io::Error::other)?;
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let _waiting = Waiting::new(&self.waiting);
-        let found = first_answer(|| lookup_host((host, uri.port_u16().unwrap_or(80))), clock).await?;
-        let addresses = found.collect();
+        let addresses = look_up((host, uri.port_u16().unwrap_or(80)), clock).await?;
         Ok(self.reorder(Destination {
             uri,
             addresses,
@@ -103,6 +102,11 @@ impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Relaxed);
     }
+}
+
+/// All IP addresses of a name, within [`limits::LOOKUP_TIMEOUT`].
+pub async fn look_up(address: impl ToSocketAddrs + Copy, clock: &dyn Clock) -> io::Result<Vec<SocketAddr>> {
+    Ok(first_answer(|| lookup_host(address), clock).await?.collect())
 }
 
 /// Starts further lookups while none answers, because the system repeats a lost query only after 5 s. The earlier ones

@@ -22,7 +22,7 @@ SIOCSIFFLAGS, IFF_UP = 0x8914, 1
 
 
 class NameServer:
-    """Answers each query for an IPv4 address with `addresses`, after `delay` seconds."""
+    """Answers each query for an IPv4 address with `addresses`, after `delay` seconds. The next `lost` queries get no answer."""
 
     def __init__(self):
         self.socket = socket.socket(type=socket.SOCK_DGRAM)
@@ -32,7 +32,11 @@ class NameServer:
 
     def serve(self):
         while True:
-            threading.Thread(target=self.answer, args=self.socket.recvfrom(512), daemon=True).start()
+            query = self.socket.recvfrom(512)
+            if self.lost:
+                self.lost -= 1
+            else:
+                threading.Thread(target=self.answer, args=query, daemon=True).start()
 
     def answer(self, query, client):
         time.sleep(self.delay)
@@ -60,7 +64,7 @@ def name_server(tmp_path_factory):
 
 @pytest.fixture
 def dns(name_server):
-    name_server.delay, name_server.addresses = 0, ["127.0.0.1"]
+    name_server.delay, name_server.lost, name_server.addresses = 0, 0, ["127.0.0.1"]
     return name_server
 
 
@@ -99,11 +103,26 @@ class TestInside:
             assert "the DNS lookup of its name" in kapu("get", "a", *endpoints, "--timeout", "1s", code=69)
 
     # The second list makes the node ask for the status at a name, as it does for the names in SRV records.
-    @pytest.mark.parametrize("join, delay", [("dns:{}", 5.5), ("{},dns:127.0.0.1:1", 2.5)])
-    def test_a_node_joins_although_dns_is_slow(self, tmp_path, dns, join, delay):
-        dns.delay = delay
-        with Cluster(tmp_path, [], []) as cluster:
+    @pytest.mark.parametrize("join, delay", [("dns:{}", 12.5), ("{},dns:127.0.0.1:1", 2.5)])
+    def test_a_node_joins_although_dns_is_slow(self, tmp_path, dns, monkeypatch, join, delay):
+        monkeypatch.setenv("RES_OPTIONS", "timeout:30")
+        cluster, dns.delay = Cluster(tmp_path, [], []), delay
+        for node in cluster.nodes:
+            node.flags += ["--advertise", by_name(node.address)]
+        with cluster:
             cluster.start_newcomer(join=join.format(by_name(cluster.addresses[0]))).logs("is a full member")
+
+    def test_a_member_repeats_a_lost_query_and_starts_without_dns(self, tmp_path, dns):
+        with Cluster(tmp_path, [], []) as cluster:
+            node = cluster.start_newcomer(join=f"dns:{by_name(cluster.addresses[0])}")
+            node.logs("is a full member")
+            # A lookup has two queries: for IPv4 and for IPv6.
+            for dns.lost, is_found in [(2, True), (1000, False)]:
+                node.kill()
+                node.log.write_text("")
+                node.start()
+                node.logs("listening on")
+                assert ("starts with the addresses in its data directory" not in node.log.read_text()) == is_found
 
     @pytest.mark.parametrize("kind", [Cluster, SecureCluster])
     def test_a_client_gets_past_an_address_that_hangs(self, tmp_path, dns, kind):

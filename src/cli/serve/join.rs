@@ -26,7 +26,8 @@ const STATUS_PAUSE: Duration = Duration::from_millis(250);
 const MEMBER_SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same for a new node, which must wait for slow DNS.
 const NEW_SEARCH_TIMEOUT: Duration = MEMBER_SEARCH_TIMEOUT.saturating_add(limits::LOOKUP_TIMEOUT);
-/// How long a node tries the addresses that it has found, before it searches again.
+/// How long a node tries the addresses that it has found, before it searches again. The time of the search is added:
+/// if DNS is slow, the attempt must wait for it, too.
 const ATTEMPT_MAX: Duration = Duration::from_secs(12);
 /// The pause between two searches.
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
@@ -127,6 +128,7 @@ async fn search_until_admitted(
 ) -> Result<Client, Failure> {
     let (mut wanted, mut said) = (config.cluster.as_ref().unwrap_or(&config.node.cluster).clone(), None);
     loop {
+        let began = SystemClock.now();
         let (cluster, members) = match methods.find_cluster(&wanted, credentials, NEW_SEARCH_TIMEOUT).await {
             Ok(found) => found,
             Err(reason) => {
@@ -140,6 +142,7 @@ async fn search_until_admitted(
                 continue;
             }
         };
+        let search_time = SystemClock.now().saturating_sub(began);
         // This cluster may admit the node without a reply, so later attempts must not go to another one.
         wanted = cluster.to_string();
         let client = Client::connect_with(members, credentials.clone()).await?;
@@ -154,7 +157,7 @@ async fn search_until_admitted(
         tokio::select! {
             biased;
             admitted = attempt => return admitted.map(|()| client.clone()),
-            () = SystemClock.sleep(ATTEMPT_MAX) => {}
+            () = SystemClock.sleep(ATTEMPT_MAX + search_time) => {}
         }
     }
 }
@@ -192,8 +195,7 @@ async fn await_answer(client: &Client) -> Vec<(String, Result<NodeStatus, CallEr
 }
 
 /// Refuses another number of partitions than that of the cluster, and a loopback address if nodes of the cluster run on
-/// other machines. Prints a warning if the cluster will have
-/// two nodes: it then stops when one of them does.
+/// other machines. Prints a warning if the cluster will have two nodes: it then stops when one of them does.
 async fn check_cluster(client: &Client, config: &ServeConfig) -> Result<(), Failure> {
     let answers = await_answer(client).await;
     let statuses = || answers.iter().filter_map(|(_, status)| status.as_ref().ok());
