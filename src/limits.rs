@@ -232,6 +232,8 @@ pub const SNAPSHOT_REPLACE_TICKS: u32 = 30;
 pub const SNAPSHOT_ABANDON_TICKS: u32 = 500;
 /// The number of ticks without requests after which an open snapshot is closed.
 pub const SNAPSHOT_IDLE_TICKS_MAX: u32 = 200;
+/// The same if a follower has only a part of the rows: with another snapshot, it must begin again.
+pub const SNAPSHOT_INTERRUPTED_TICKS_MAX: u32 = LOG_KEPT_FOR_SILENT_TICKS;
 /// The factor by which the limits of the log are greater while a follower receives a snapshot.
 pub const LOG_KEPT_FOR_SNAPSHOT_MAX: u64 = 4;
 /// The maximum number of waiting requests for snapshot rows. Above it they are dropped; followers send them again.

@@ -22,6 +22,8 @@ mod tests;
 pub use serve::Wanted;
 pub use shell::{SnapshotShared, SnapshotTasks};
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use crate::limits;
@@ -74,6 +76,8 @@ struct Outgoing {
     idle_ticks: u32,
     /// The followers that get an offer when the view is open.
     waiting: Vec<NodeId>,
+    /// The followers that have got some rows of the open view, but not the last ones.
+    unfinished: BTreeSet<NodeId>,
 }
 
 struct Incoming {
@@ -138,6 +142,7 @@ impl Snapshots {
         self.outgoing.open = Some(at);
         self.outgoing.is_opening = false;
         self.outgoing.idle_ticks = 0;
+        self.outgoing.unfinished.clear();
         let waiting = std::mem::take(&mut self.outgoing.waiting);
         self.offer(waiting, raft);
     }
@@ -153,6 +158,10 @@ impl Snapshots {
 
     /// Sends the rows that a follower requested.
     pub fn read(&mut self, to: NodeId, rows: Box<SnapshotRows>) {
+        match rows.end {
+            None => self.outgoing.unfinished.insert(to),
+            Some(_) => self.outgoing.unfinished.remove(&to),
+        };
         self.send.push((to, Body::SnapshotRows(rows)));
     }
 
@@ -337,7 +346,11 @@ impl Snapshots {
     /// Handles a tick: requests missing rows again, and ends what has been idle for too long.
     pub fn tick(&mut self) {
         self.outgoing.idle_ticks = self.outgoing.idle_ticks.saturating_add(1);
-        if self.outgoing.idle_ticks >= limits::SNAPSHOT_IDLE_TICKS_MAX {
+        let idle_ticks_max = match self.outgoing.unfinished.is_empty() {
+            true => limits::SNAPSHOT_IDLE_TICKS_MAX,
+            false => limits::SNAPSHOT_INTERRUPTED_TICKS_MAX,
+        };
+        if self.outgoing.idle_ticks >= idle_ticks_max {
             self.close();
         }
         let Some(incoming) = &mut self.incoming else { return };

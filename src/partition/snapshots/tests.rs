@@ -279,6 +279,32 @@ fn an_unused_snapshot_is_closed() {
     assert!(snapshots.pinned().is_none() && matches!(snapshots.steps.pop(), Some(Step::Close)));
 }
 
+/// Symptom: a link that failed for 5 s in each 30 s made each transfer begin again, and the node never caught up.
+#[test]
+fn an_interrupted_transfer_keeps_its_snapshot_open_for_longer() {
+    let (idle, interrupted) = (limits::SNAPSHOT_IDLE_TICKS_MAX, limits::SNAPSHOT_INTERRUPTED_TICKS_MAX);
+    for (finished, expected) in [(&[][..], interrupted), (&[3], interrupted), (&[2, 3], idle)] {
+        let mut snapshots = Snapshots::default();
+        snapshots.outgoing.open = Some(at(10));
+        for node in [2, 3] {
+            snapshots.read(NodeId(node), Box::new(rows(10, "", &["a"])));
+        }
+        for &node in finished {
+            let mut last = rows(10, "a", &["b"]);
+            last.end = Some(SnapshotEnd {
+                log_time: LogTime(7),
+                hlc: None,
+                membership: Membership::default(),
+            });
+            snapshots.read(NodeId(node), Box::new(last));
+        }
+        (1..expected).for_each(|_| snapshots.tick());
+        assert!(snapshots.pinned().is_some(), "{finished:?}");
+        snapshots.tick();
+        assert!(snapshots.pinned().is_none(), "{finished:?}");
+    }
+}
+
 #[test]
 fn the_last_rows_bring_the_machine_and_it_is_kept_until_it_is_installed() {
     let mut snapshots = receiving();
