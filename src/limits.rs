@@ -80,6 +80,8 @@ pub const TOLERANT_VOTERS_MIN: usize = 3;
 pub const PARTITION_MEMBERS_MAX: usize = 2 * REPLICATION_MAX;
 /// A node counts as silent after this number of election timeouts without a heartbeat.
 pub const SILENT_AFTER_TIMEOUTS: u64 = 2;
+/// A voter lags if it lacks an entry that was committed this number of ticks ago. It notices that within twice as many.
+pub const LAG_TICKS: u64 = 150;
 /// The maximum length of the name of a zone, in bytes.
 pub const ZONE_BYTES_MAX: usize = 32;
 /// The maximum number of replicas that move to one node at the same time. Others wait, except for the repairs of the

@@ -137,6 +137,21 @@ impl NodeStatus {
         self.partitions.iter().map(|replica| replica.state_bytes).sum()
     }
 
+    /// What users read if replicas of this node [lag](PartitionStatus::lags).
+    #[must_use]
+    pub fn lag_warning(&self) -> Option<String> {
+        let partitions = match self.replicas().filter(|replica| replica.lags).count() {
+            0 => return None,
+            1 => "1 partition".to_owned(),
+            count => format!("{count} partitions"),
+        };
+        let snapshots = match self.snapshot_bytes / 1024 {
+            0 => String::new(),
+            kib => format!(" ({kib} KiB of snapshots received since its start)"),
+        };
+        Some(format!("it must still catch up in {partitions}{snapshots}"))
+    }
+
     /// For how many milliseconds some partition of this node still grants nothing.
     #[must_use]
     pub fn pause_ms(&self) -> u64 {
@@ -256,6 +271,9 @@ pub struct PartitionStatus {
     pub pause_ms: u64,
     /// The highest fencing token that it has granted or skipped; zero in the system partition and in earlier versions.
     pub last_token: u64,
+    /// Whether it is a voter that lacks entries which were committed seconds ago, or while the node was away. Until it
+    /// has them, it does not help to commit new ones.
+    pub lags: bool,
 }
 
 impl PartitionStatus {

@@ -320,6 +320,34 @@ pub fn lagging_nodes(before: &ClusterView, now: &ClusterView) -> Option<String> 
     })
 }
 
+/// Names the partitions whose leader has no majority without a voter that must still catch up.
+pub fn stalled_partitions(view: &ClusterView) -> Option<String> {
+    let lags = |node, partition| {
+        view.status(node)
+            .and_then(|status| status.replica(partition))
+            .is_some_and(|replica| replica.lags)
+    };
+    let is_stalled = |led: &PartitionStatus| {
+        let is_live = |node| {
+            Some(node) == led.leader
+                || led
+                    .followers
+                    .iter()
+                    .any(|follower| follower.node == node && follower.is_live)
+        };
+        led.commit < led.last
+            && led.membership.voters().any(|node| lags(node, led.partition))
+            && led.membership.reached(is_live)
+            && !led
+                .membership
+                .reached(|node| is_live(node) && !lags(node, led.partition))
+    };
+    let partitions = name_partitions(view, is_stalled)?;
+    Some(format!(
+        "nothing is committed in {partitions} until a node has caught up, so requests fail there. If another node is down, start it"
+    ))
+}
+
 /// Names the partitions that lack voters, although enough nodes run. Their new replicas still wait for the data.
 pub fn growing_partitions(view: &ClusterView) -> Option<String> {
     let takers = view

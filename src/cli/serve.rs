@@ -7,6 +7,7 @@ mod audit_path;
 mod data_dir;
 mod discover;
 mod join;
+mod lag;
 mod leaders;
 mod memory_limit;
 mod security;
@@ -191,6 +192,7 @@ async fn serve(config: ServeConfig, mut signals: Signals, with_parent: bool) -> 
         Box::pin(announcing.announce(config.node.client_address.clone())),
     );
     TokioSpawn.spawn("leaders", Box::pin(leaders::report(node.handle())));
+    TokioSpawn.spawn("lag", Box::pin(lag::report(node.handle())));
     TokioSpawn.spawn(
         "data directory",
         Box::pin(data_dir::watch(&config.data_dir, warnings.clone())),

@@ -34,7 +34,8 @@ pub struct StatusArgs {
     replicas: bool,
 }
 
-/// Requests the status of all nodes and prints it. Without `--check`, it exits with 0 if all partitions have a leader.
+/// Requests the status of all nodes and prints it. Without `--check`, it exits with 0 if all partitions have a leader
+/// that can commit.
 ///
 /// # Errors
 /// [`Failure`] if no node replies.
@@ -66,7 +67,7 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
     let is_well = if args.check {
         page.problems.is_empty()
     } else {
-        view.is_ready()
+        view.is_ready() && advice::stalled_partitions(&view).is_none()
     };
     Ok(if is_well { Exit::Yes } else { Exit::No })
 }
@@ -75,6 +76,7 @@ pub async fn run(args: &StatusArgs, client: &Client, timeout: Duration, output: 
 fn problems(view: &ClusterView) -> Vec<String> {
     let mut problems = node_warnings(view);
     problems.extend(view.statuses().find_map(|status| status.pause_warning()));
+    problems.extend(advice::stalled_partitions(view));
     problems.extend(advice::unreached_nodes(view));
     problems.extend(advice::shared_address(view));
     problems.extend(advice::election_timeouts(view));
@@ -174,6 +176,9 @@ struct NodeRow {
     /// Why the node does not take part in its cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     waits_for: Option<String>,
+    /// What it still lacks. `--check` asks the leaders instead, and waits a moment.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lag: Option<String>,
     /// This does not fail `--check`: the node still votes, and an upgrade must not wait for a new disk.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     disk_is_slow: bool,
@@ -347,6 +352,7 @@ impl NodeRow {
             drained: view.node.is_some_and(|node| cluster.is_drained(node)),
             error: error.cloned(),
             waits_for: status.trouble().map(str::to_owned),
+            lag: status.lag_warning(),
             disk_is_slow: status.disk_is_slow,
             state_bytes: view.state.as_ref().ok().map(|status| status.state_bytes()),
             version: view.state.as_ref().ok().map(|status| status.version.clone()),
@@ -365,7 +371,10 @@ impl NodeRow {
 
     fn state(&self) -> String {
         let slow_disk = self.disk_is_slow.then_some(SLOW_DISK_WARNING);
-        match (&self.error, self.waits_for.as_deref().or(slow_disk)) {
+        match (
+            &self.error,
+            self.waits_for.as_deref().or(self.lag.as_deref()).or(slow_disk),
+        ) {
             (Some(error), _) if !self.is_hidden => format!("not reachable: {error}"),
             (Some(error), Some(problem)) => format!("up, but {problem}; not reachable from here: {error}"),
             (Some(error), None) => format!("up, but not reachable from here: {error}"),

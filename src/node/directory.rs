@@ -17,7 +17,7 @@ use crate::limits;
 use crate::map::{ClusterMap, Health, Report};
 use crate::node::slow_disks::SlowDisks;
 use crate::raft::Leadership;
-use crate::types::{NodeId, PartitionId, Term};
+use crate::types::{Index, NodeId, PartitionId, Term};
 
 /// The load of a partition is a moving average over about this number of election timeouts.
 const LOAD_PERIODS: u64 = 8;
@@ -65,6 +65,10 @@ struct Claim {
     until: u64,
     /// The requests of the last [`LOAD_PERIODS`], approximately.
     requests: u64,
+    /// The entry that a voter must have by now; `None` before the first claim.
+    due: Option<Index>,
+    /// The next value of `due`, after [`limits::LAG_TICKS`].
+    next_due: Index,
 }
 
 impl Directory {
@@ -113,6 +117,11 @@ impl Directory {
                 .claims
                 .iter_mut()
                 .for_each(|claim| claim.requests -= claim.requests.div_ceil(LOAD_PERIODS));
+        }
+        if state.tick.is_multiple_of(limits::LAG_TICKS) {
+            for claim in state.claims.iter_mut().filter(|claim| claim.due.is_some()) {
+                (claim.due, claim.next_due) = (Some(claim.next_due), claim.said.commit.index);
+            }
         }
         drop(state);
         self.slow_disks().tick(ends_period);
@@ -169,6 +178,10 @@ impl Directory {
             } else {
                 self.new_leaders[said.partition.0 as usize].send_replace(());
             }
+            // After a start or a long silence, the committed entries may be old.
+            if claim.due.is_none() || tick >= claim.until + limits::LAG_TICKS {
+                (claim.due, claim.next_due) = (Some(said.commit.index), said.commit.index);
+            }
             (claim.leader, claim.said, claim.until) = (from, said, tick + self.election_ticks);
         }
     }
@@ -178,6 +191,12 @@ impl Directory {
         let state = self.lock();
         let claim = state.claims.get(partition.0 as usize)?;
         (state.tick < claim.until).then_some((claim.leader, claim.said.commit.term))
+    }
+
+    /// The last entry of a partition that was committed at least [`limits::LAG_TICKS`] ago, or while this node heard no
+    /// leader. `None` if it has heard none since its start.
+    pub fn due_entry(&self, partition: PartitionId) -> Option<Index> {
+        self.lock().claims.get(partition.0 as usize)?.due
     }
 
     /// The numbers of some partitions that this node leads. Each has its turn once in [`limits::BALANCE_TICKS`].
@@ -312,6 +331,28 @@ mod tests {
         assert_eq!(directory.leader(PartitionId(0)), Some((NodeId(2), Term(5))));
         (0..ELECTION_TICKS).for_each(|_| directory.tick());
         assert_eq!(directory.leader(PartitionId(0)), None);
+    }
+
+    #[test]
+    fn an_entry_is_due_after_some_time_or_at_once_after_a_silence() {
+        let directory = Directory::new(&NodeConfig::newcomer(NodeId(3), "a:1"));
+        let due_after = |ticks: u64, commit| {
+            (0..ticks).for_each(|_| directory.tick());
+            let mut said = said(1, 0);
+            said[0].commit.index = Index(commit);
+            directory.record(NodeId(1), &said, false);
+            directory.due_entry(PartitionId(0)).unwrap().0
+        };
+        assert_eq!(directory.due_entry(PartitionId(0)), None);
+        assert_eq!(due_after(0, 1000), 1000);
+        for tick in 1..5 * limits::LAG_TICKS {
+            let age = 1000 + tick - due_after(1, 1000 + tick);
+            assert!(
+                (limits::LAG_TICKS.min(tick)..=2 * limits::LAG_TICKS).contains(&age),
+                "{age}"
+            );
+        }
+        assert_eq!(due_after(2 * limits::LAG_TICKS, 9000), 9000);
     }
 
     /// Symptom: each move of a leader woke 64,000 requests for another partition, and stopped the node for 0.5 s.

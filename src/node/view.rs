@@ -15,6 +15,9 @@ use crate::status::{Findings, NodeInfo, NodeStatus, PartitionStatus};
 use crate::storage::PeerLife;
 use crate::types::{ClusterId, NodeId, PartitionId, Term, list_nodes};
 
+const NO_USABLE_PEER: &str = "this node has no usable peer: its messages do not arrive, or all other nodes are \
+                              stopping or have hung disks; see `kapu status`";
+
 impl NodeHandle {
     /// The settings of this node.
     #[must_use]
@@ -250,7 +253,10 @@ impl NodeHandle {
                 followers: Arc::default(),
                 ..status
             },
-            status if status.has_state() => status,
+            status if status.has_state() => PartitionStatus {
+                lags: self.lags(&status),
+                ..status
+            },
             PartitionStatus { partition, .. } => PartitionStatus {
                 partition,
                 leader: self.leader(partition),
@@ -265,8 +271,18 @@ impl NodeHandle {
         }
     }
 
+    /// As [`PartitionStatus::lags`]. After a start, a follower lags until its leader has said what is committed.
+    fn lags(&self, replica: &PartitionStatus) -> bool {
+        let lacks_entries = match self.0.directory.due_entry(replica.partition) {
+            Some(due) => replica.last < due,
+            None => self.leader(replica.partition).is_some_and(|leader| leader != self.id()),
+        };
+        lacks_entries && replica.membership.has_vote(self.id())
+    }
+
     /// Why the node is not ready. `None` if it belongs to a cluster, is not suspended, knows a leader of each partition
-    /// that it stores, and knows at least one leader. If it leads nothing, one of its peers must be live.
+    /// that it stores, and knows at least one leader. If it leads nothing, one of its peers must be live. None of its
+    /// replicas may lag, because Kubernetes stops the next node when this one is ready.
     #[must_use]
     pub fn not_ready(&self) -> Option<String> {
         if self.0.gate.cluster() == ClusterId::default() {
@@ -280,11 +296,12 @@ impl NodeHandle {
         let mut all = leaders.iter().zip(&self.0.partitions);
         let missing = all.position(|(leader, view)| leader.is_none() && (knows_none || view.status().has_state()));
         let Some(partition) = missing else {
-            return self.is_cut_off(&leaders).then(|| {
-                "this node has no usable peer: its messages do not arrive, or all other nodes are stopping or have \
-                 hung disks; see `kapu status`"
-                    .to_owned()
-            });
+            if self.is_cut_off(&leaders) {
+                return Some(NO_USABLE_PEER.to_owned());
+            }
+            let mut replicas = self.0.partitions.iter().map(|view| view.status());
+            let lags = replicas.any(|replica| self.lags(&replica));
+            return lags.then(|| "this node must still catch up; see `kapu status`".to_owned());
         };
         let reason = match knows_none {
             true => "this node knows no leader of any partition".to_owned(),

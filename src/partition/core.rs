@@ -218,6 +218,8 @@ impl Core {
             state_bytes: self.machine.bytes() as u64,
             pause_ms: self.machine.pause_ms(),
             last_token: self.machine.last_token(),
+            // Only the node can know this, from the heartbeats.
+            lags: false,
         }
     }
 

@@ -7,10 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use kapu::clock::BoxFuture;
 use kapu::env::{FrameHandler, FrameSink, Network, NetworkError};
+use kapu::node::{NodeBuilder, NodeHandle};
 use kapu::raft::Role;
 use kapu::types::NodeId;
 
-use crate::harness::{Cluster, P, eventually, status};
+use crate::harness::{Cluster, P, address, eventually, status};
 
 #[tokio::test]
 async fn the_wait_for_a_leader_ends_only_when_that_node_leads() {
@@ -51,13 +52,24 @@ async fn a_single_node_does_not_count_as_needed_for_a_majority() {
     cluster.close().await;
 }
 
-/// A network or a stream that loses all frames of its node while the flag is set.
-struct Lossy<T>(T, Arc<AtomicBool>);
+/// Whether a frame to this address is lost.
+type IsLost = Arc<dyn Fn(&str, &Bytes) -> bool + Send + Sync>;
 
-impl Network for Lossy<Arc<dyn Network>> {
+/// A network that loses some frames of its node.
+struct Lossy(Arc<dyn Network>, IsLost);
+/// One of its streams, with the address.
+struct LossySink(Box<dyn FrameSink>, String, IsLost);
+
+fn lossy(cluster: &Cluster, id: u64, is_lost: IsLost) -> NodeBuilder {
+    let mut world = cluster.world(id);
+    world.network = Arc::new(Lossy(world.network, is_lost));
+    cluster.builder_in(id, world)
+}
+
+impl Network for Lossy {
     fn dial(&self, address: String) -> BoxFuture<'static, Result<Box<dyn FrameSink>, NetworkError>> {
-        let (sink, is_mute) = (self.0.dial(address), Arc::clone(&self.1));
-        Box::pin(async { Ok(Box::new(Lossy(sink.await?, is_mute)) as _) })
+        let (sink, is_lost) = (self.0.dial(address.clone()), Arc::clone(&self.1));
+        Box::pin(async { Ok(Box::new(LossySink(sink.await?, address, is_lost)) as _) })
     }
 
     fn listen(
@@ -70,9 +82,9 @@ impl Network for Lossy<Arc<dyn Network>> {
     }
 }
 
-impl FrameSink for Lossy<Box<dyn FrameSink>> {
+impl FrameSink for LossySink {
     fn send(&mut self, frame: Bytes) -> BoxFuture<'_, Result<(), NetworkError>> {
-        match self.1.load(Ordering::Relaxed) {
+        match self.2(&self.1, &frame) {
             true => Box::pin(async { Ok(()) }),
             false => self.0.send(frame),
         }
@@ -83,9 +95,9 @@ impl FrameSink for Lossy<Box<dyn FrameSink>> {
 #[tokio::test]
 async fn a_node_that_cannot_send_is_not_ready() {
     let (mut cluster, is_mute) = (Cluster::of(3), Arc::<AtomicBool>::default());
-    let mut world = cluster.world(3);
-    world.network = Arc::new(Lossy(world.network, Arc::clone(&is_mute)));
-    for builder in [cluster.builder(1), cluster.builder(2), cluster.builder_in(3, world)] {
+    let flag = Arc::clone(&is_mute);
+    let third = lossy(&cluster, 3, Arc::new(move |_, _| flag.load(Ordering::Relaxed)));
+    for builder in [cluster.builder(1), cluster.builder(2), third] {
         cluster.run(builder).await;
     }
     let is_ready = |id| cluster.handle(id).not_ready().is_none();
@@ -95,5 +107,46 @@ async fn a_node_that_cannot_send_is_not_ready() {
     eventually(|| reason().contains("no usable peer") && is_ready(1) && is_ready(2)).await;
     is_mute.store(false, Ordering::Relaxed);
     eventually(|| is_ready(3)).await;
+    cluster.close().await;
+}
+
+/// Symptom: a node was ready while it received its snapshots. So a rolling update stopped the next node, and nothing
+/// was granted for 20 s.
+#[tokio::test]
+async fn a_node_is_not_ready_until_it_has_caught_up() {
+    const LARGE: usize = 4096;
+    let (mut cluster, loses_large) = (Cluster::of(3), Arc::new(AtomicBool::new(true)));
+    for id in 1..=3 {
+        let flag = Arc::clone(&loses_large);
+        let is_lost =
+            move |to: &str, frame: &Bytes| to == address(3) && frame.len() > LARGE && flag.load(Ordering::Relaxed);
+        cluster.run(lossy(&cluster, id, Arc::new(is_lost))).await;
+    }
+    eventually(|| cluster.handle(3).not_ready().is_none() && cluster.handle(3).map().nodes.len() == 3).await;
+    cluster
+        .administrator()
+        .transfer_leader(P, Some(NodeId(1)))
+        .await
+        .unwrap();
+    cluster.administrator().await_leader(P, NodeId(1)).await.unwrap();
+    cluster.replicate(&"a".repeat(LARGE)).await;
+    let lags =
+        |node: &NodeHandle| node.not_ready().is_some_and(|reason| reason.contains("catch up")) && status(node).lags;
+    eventually(|| lags(&cluster.handle(3))).await;
+
+    cluster.stop(3).await;
+    let third = cluster.run(cluster.builder(3)).await;
+    eventually(|| {
+        assert!(
+            third.not_ready().is_some(),
+            "after a restart, it is not even ready for a moment"
+        );
+        lags(&third)
+    })
+    .await;
+
+    loses_large.store(false, Ordering::Relaxed);
+    eventually(|| third.not_ready().is_none()).await;
+    assert_eq!(third.status().lag_warning(), None);
     cluster.close().await;
 }

@@ -26,6 +26,7 @@ CASES = {
     "NodeNotScraped": (11, {"up": (1, 0), "kapu_ready": (1, 1)}),
     "TooFewReplicas": (11, {"kapu_degraded_partitions": (0, 1)}),
     "NodeLags": (11, {'kapu_peer_lag_entries peer="2"': (9000, 11000), 'kapu_peer_up peer="2"': (1, 1)}),
+    "NodeDoesNotCatchUp": (11, {"kapu_lagging_partitions": (0, 1)}),
     "LeadersChangeOften": (32, {"kapu_leader_changes_total": (9, "0+1")}),
     "RequestsFail": (
         7,

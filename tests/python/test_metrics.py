@@ -61,6 +61,7 @@ def test_each_event_counts_once_in_the_cluster(own, name, threads):
         "kapu_queued_requests": 0,
         "kapu_queued_log_writes": 0,
         "kapu_degraded_partitions": 0,
+        "kapu_lagging_partitions": 0,
         'kapu_request_duration_seconds_count{kind="force_release"}': 1,
     }
     poll(lambda: {series: total(own, series) for series in expected}, lambda found: found == expected)

@@ -2242,6 +2242,9 @@ pub struct PartitionStatus {
     /// The highest fencing token that it has granted or skipped; zero in the system partition and in earlier versions.
     #[prost(uint64, tag = "22")]
     pub last_token: u64,
+    /// Whether it is a voter that lacks entries which were committed seconds ago, or while the node was away.
+    #[prost(bool, tag = "23")]
+    pub lags: bool,
 }
 /// The leader's information about a follower.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -225,6 +225,11 @@ impl Exporter {
             gauge(degraded.count()),
         );
         out.register(
+            "kapu_lagging_partitions",
+            "Partitions in which this node votes, and must still catch up; the system partition counts",
+            gauge(status.replicas().filter(|replica| replica.lags).count()),
+        );
+        out.register(
             "kapu_moving_partitions",
             "Partitions whose voters are changing",
             gauge(moving.count()),

@@ -129,6 +129,7 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
         .into_iter()
         .chain(status.findings.warnings.iter().map(|warning| warning.text.clone()))
         .chain(status.pause_warning())
+        .chain(status.lag_warning())
         .chain(status.disk_is_slow.then(|| SLOW_DISK_WARNING.to_owned()))
         .chain(status.clocks_ahead.iter().map(clock))
         .collect()

@@ -27,6 +27,30 @@ fn only_the_dead_nodes_of_partitions_without_a_leader_are_needed() {
     assert_eq!(needed_nodes(&view(Role::Leader, [""; 3])), None);
 }
 
+/// Symptom: `kapu status` exited with 0 during 83 s without a grant, while the only follower received a snapshot.
+#[test]
+fn a_partition_is_stalled_if_its_majority_needs_a_voter_that_lags() {
+    for (second_is_live, third_lags, commit, is_stalled) in [
+        (false, true, 8, true),
+        (true, true, 8, false),
+        (false, false, 8, false),
+        (false, true, 9, false),
+    ] {
+        let mut leader = view(Role::Leader, [""; 3]).status(NodeId(1)).unwrap().clone();
+        let follower = |(node, is_live)| FollowerStatus {
+            node: NodeId(node),
+            matched: Index(0),
+            is_live,
+        };
+        leader.partitions[0].followers = [(2, second_is_live), (3, true)].map(follower).into();
+        leader.partitions[0].commit = Index(commit);
+        let mut third = status(3, &[(Role::Follower, 1)]);
+        third.partitions[0].lags = third_lags;
+        let view = ClusterView::of(vec![("h1:1".into(), Ok(leader)), ("h3:1".into(), Ok(third))]);
+        assert_eq!(stalled_partitions(&view).is_some(), is_stalled);
+    }
+}
+
 #[test]
 fn a_setting_is_reported_if_it_differs_by_more_than_a_factor_of_two() {
     for (second, is_reported) in [(0, false), (199, true), (200, false), (800, false), (801, true)] {

@@ -101,6 +101,14 @@ groups:
           summary: "Node {{ $labels.peer }} of {{ $labels.job }} lacks {{ $value }} entries."
           description: "Check its disk and its network. A new node may need minutes for a large state."
 
+      - alert: KapuNodeDoesNotCatchUp
+        expr: kapu_lagging_partitions > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has not caught up in {{ $value }} partitions. Do not stop another node."
+          description: "`kapu status` shows the progress. Check its disk, and the bandwidth and round trip of its link."
+
       - alert: KapuLeadersChangeOften
         expr: sum by (job) (increase(kapu_leader_changes_total[5m])) > 0
         for: 30m
