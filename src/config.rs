@@ -3,6 +3,7 @@
 //! `cli` reads the settings from flags, variables and files. They are validated here, so that the same rules
 //! apply to all ways to create a node. Only the format of addresses is checked; names are not resolved.
 
+mod address;
 mod error;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +14,9 @@ use std::time::Duration;
 use crate::clock::millis;
 use crate::limits;
 use crate::types::{FeatureLevel, NodeId, list_nodes};
+pub(crate) use address::check_host;
+pub use address::{check_address, check_reachable, is_local};
+use address::{check_client_address, is_unspecified};
 pub use error::ConfigError;
 
 /// The default name of a cluster.
@@ -321,7 +325,7 @@ impl NodeConfig {
     }
 
     fn check_addresses(&self) -> Result<(), ConfigError> {
-        check_address("the client address", &self.client_address)?;
+        check_client_address(&self.client_address)?;
         if let Some(address) = &self.peer_listen {
             check_address("the peer address", address)?;
         }
@@ -395,36 +399,6 @@ pub fn collect_peers<'a>(
     Ok(peers)
 }
 
-/// Checks that `address` has the format `HOST:PORT`, with a port that is not zero, and with brackets around IPv6
-/// addresses.
-///
-/// # Errors
-/// [`ConfigError::Address`] with the name of the setting, `what`.
-pub fn check_address(what: &'static str, address: &str) -> Result<(), ConfigError> {
-    let refuse = |reason| {
-        Err(ConfigError::Address {
-            what,
-            address: address.to_owned(),
-            reason,
-        })
-    };
-    let Some((host, port)) = address.rsplit_once(':') else {
-        return refuse("it has no port");
-    };
-    let bracketed = host.starts_with('[') && host.ends_with(']');
-    match port.parse::<u16>() {
-        _ if host.is_empty() => refuse("it has no host"),
-        _ if host.contains(|c: char| c.is_whitespace() || c == '/') => {
-            refuse("its host is not a name or an IP address")
-        }
-        _ if host.contains(':') && !bracketed => refuse("an IPv6 host needs brackets"),
-        Ok(0) => refuse("other nodes cannot connect to port 0"),
-        Ok(_) if address.len() > limits::ADDRESS_BYTES_MAX => refuse("it is too long"),
-        Ok(_) => Ok(()),
-        Err(_) => refuse("its port is not a number from 1 to 65535"),
-    }
-}
-
 fn check_cluster(name: &str) -> Result<(), ConfigError> {
     if let Ok(id) = name.parse() {
         return Err(ConfigError::ClusterId(id));
@@ -437,34 +411,6 @@ fn check_cluster(name: &str) -> Result<(), ConfigError> {
             name.chars().take(limits::CLUSTER_BYTES_MAX).collect(),
         ))
     }
-}
-
-/// Checks whether the `others`, the peer addresses of the other nodes, can connect to `own`.
-///
-/// # Errors
-/// [`ConfigError::LocalPeerAddress`] if one of them is on another machine, but `own` is a loopback address.
-pub fn check_reachable<'a>(own: &str, mut others: impl Iterator<Item = &'a String>) -> Result<(), ConfigError> {
-    let other = others.find(|address| is_local(own) && !address.is_empty() && !is_local(address));
-    other.map_or(Ok(()), |other| {
-        Err(ConfigError::LocalPeerAddress {
-            own: own.to_owned(),
-            other: other.clone(),
-        })
-    })
-}
-
-/// Whether only processes on this machine can connect to `address`.
-#[must_use]
-pub fn is_local(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let ip = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
-    host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
-}
-
-fn is_unspecified(address: &str) -> bool {
-    address
-        .parse::<std::net::SocketAddr>()
-        .is_ok_and(|address| address.ip().is_unspecified())
 }
 
 #[cfg(test)]

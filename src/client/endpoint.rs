@@ -7,6 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::ClientError;
+use crate::config::check_host;
 use crate::limits;
 
 /// A valid `host:port`. Cheap to clone.
@@ -78,33 +79,16 @@ fn check(text: &str) -> Result<Endpoint, &'static str> {
     if text.len() > limits::ENDPOINT_BYTES_MAX {
         return Err("it is too long for a host and a port");
     }
-    let (host, port) = text.rsplit_once(':').ok_or("the port is missing; give host:port")?;
+    let parts = text.rsplit_once(':').filter(|_| !text.ends_with(']'));
+    let (host, port) = parts.ok_or("the port is missing; give host:port")?;
+    if host.contains(' ') {
+        return Err("it contains a space; separate endpoints with commas");
+    }
     check_host(host)?;
     match port.parse::<u16>() {
         Ok(port) if port > 0 => Ok(Endpoint(text.into())),
         _ => Err("the port is not a number from 1 to 65535"),
     }
-}
-
-fn check_host(host: &str) -> Result<(), &'static str> {
-    let bracketed = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    if let Some(address) = bracketed {
-        return match address.parse::<std::net::Ipv6Addr>() {
-            Ok(_) => Ok(()),
-            Err(_) => Err("the text in brackets is not an IPv6 address"),
-        };
-    }
-    match host {
-        "" => Err("the host is missing; give host:port"),
-        _ if host.contains(' ') => Err("it contains a space; separate endpoints with commas"),
-        _ if host.contains(':') => Err("an IPv6 address needs brackets, as in [::1]:2070"),
-        _ if host.bytes().all(is_name_byte) => Ok(()),
-        _ => Err("the host contains characters that are not allowed in a host name"),
-    }
-}
-
-const fn is_name_byte(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_')
 }
 
 #[cfg(test)]
@@ -131,6 +115,7 @@ mod tests {
     #[test]
     fn what_is_wrong_with_an_endpoint_is_said() {
         assert!(reason("127.0.0.1").contains("port is missing"));
+        assert!(reason("[::1]").contains("port is missing"));
         assert!(reason(":2070").contains("host is missing"));
         assert!(reason("a:0").contains("1 to 65535"));
         assert!(reason("a:70000").contains("1 to 65535"));

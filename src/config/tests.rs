@@ -168,8 +168,23 @@ fn addresses_and_ids_that_no_peer_would_take_are_refused() {
     assert!(refused(|config| drop(config.voters.insert(id, "h9:1".into()))).contains("too high"));
 }
 
+/// Symptom: the node started. After the loss of the cluster, `kapu restore` refused its backups.
+#[test]
+fn a_client_address_that_no_client_accepts_is_refused() {
+    for (address, reason) in [
+        ("${HOSTNAME}:2070", "characters"),
+        ("[fe80::1%2]:2070", "zone"),
+        ("[fd00:::1]:2070", "not an IPv6 address"),
+        ("[fd00::1]", "no port"),
+    ] {
+        let message = refused(|config| config.client_address = address.into());
+        assert!(message.contains(reason), "{message}");
+    }
+}
+
 #[test]
 fn a_wildcard_address_for_clients_is_refused() {
+    assert!(refused(|config| config.client_address = "[::ffff:0.0.0.0]:2070".into()).contains("--advertise"));
     assert!(refused(|config| config.client_address = "0.0.0.0:2070".into()).contains("--advertise"));
     assert!(refused(|config| config.client_address = "[::]:2070".into()).contains("--advertise"));
 }
