@@ -149,3 +149,10 @@ class TestInside:
         Relay(f"127.0.0.2:{port}", second)
         with socket.create_server(("127.0.0.1", port)), cluster:
             assert cluster.nodes[0].is_ready()
+
+    def test_a_restore_warns_if_this_machine_has_no_route_to_the_old_cluster(self, tmp_path, dns):
+        """Symptom: on a machine without IPv6, a restore succeeded without a warning beside the running cluster."""
+        with Cluster(tmp_path, ["--advertise", "192.0.2.1:2070"]) as cluster:
+            kapu("backup", tmp_path / "backup", "--endpoints", cluster.addresses[0])
+            said = kapu("restore", tmp_path / "backup", "--pause=1s", "--data-dir", tmp_path / "new")
+            assert "cannot send to 192.0.2.1:2070" in said

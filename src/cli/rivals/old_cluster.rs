@@ -1,10 +1,12 @@
 //! The check of `kapu restore` and `kapu recover`: no rival may run at the addresses of the old cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use rustix::io::Errno;
 use tokio::net::TcpStream;
 
 use super::probe::{Reply, may_be_rival, replies, resolve_in_time};
@@ -13,7 +15,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::note;
 use crate::client::Client;
 use crate::clock::{Clock as _, SystemClock};
-use crate::config::PEER_ADDRESS_DEFAULT;
+use crate::config::{CLIENT_ADDRESS_DEFAULT, PEER_ADDRESS_DEFAULT};
 use crate::error::CallError;
 use crate::limits::CONNECT_TIMEOUT;
 use crate::node::KnownAddresses;
@@ -71,8 +73,8 @@ impl OldCluster<'_> {
             "checking whether the other nodes run: {}",
             addresses.join(", ")
         ));
-        // Each request names its own endpoint.
-        let client = Client::connect_with(&addresses[..1], credentials).await?;
+        // Each request names its own endpoint. An old address would not do here: it may be invalid.
+        let client = Client::connect_with([CLIENT_ADDRESS_DEFAULT], credentials).await?;
         let harmless = self.check_all(&client, &addresses).await?;
         // A client address may be wrong, or blocked for this machine. Raft keeps the peer addresses right.
         let mut peers = Vec::new();
@@ -82,7 +84,7 @@ impl OldCluster<'_> {
             let mut replies = harmless.get(address).into_iter().flatten();
             if !replies.any(|found| self.may_listen_at(found, peer)) {
                 peers.push(peer.clone());
-            } else if accepts_connections(peer).await {
+            } else if connect(peer).await.is_ok() {
                 note(format_args!(
                     "WARNING: a process listens at the old peer address {peer}. It seems to be the new or unrelated node at {address}. If it is an \
                      old node, stop it; otherwise two clusters may grant the same locks"
@@ -127,14 +129,20 @@ impl OldCluster<'_> {
                 "WARNING: DNS is slow or gives no address for {address}, so kapu cannot check it. {IF_UNCHECKED}"
             ));
         }
-        let harmless = replies.values().flatten().cloned().collect();
+        let harmless = Vec::from_iter(replies.values().flatten().cloned());
         for (endpoint, error) in failed_endpoints(address, replies) {
-            if accepts_connections(&endpoint).await {
-                return Err(format!(
-                    "a process at {address} accepts connections, but does not reply as a node ({}). A node that hangs may return, and continue the old cluster. \
+            match connect(&endpoint).await {
+                Ok(()) => {
+                    return Err(format!(
+                        "a process at {address} accepts connections, but does not reply as a node ({}). A node that hangs may return, and continue the old cluster. \
                      If it belongs to a cluster that was already recovered or restored, keep that cluster. Otherwise end that process, and run this command again",
-                    error.reason()
-                ));
+                        error.reason()
+                    ));
+                }
+                Err(cause) if harmless.is_empty() && is_local_failure(&cause) => note(format_args!(
+                    "WARNING: this machine cannot send to {endpoint} ({cause}), so kapu cannot check it. {IF_UNCHECKED}"
+                )),
+                Err(_) => {}
             }
         }
         Ok(harmless)
@@ -209,20 +217,54 @@ fn failed_endpoints(address: &str, mut replies: BTreeMap<String, Reply>) -> Vec<
         .collect()
 }
 
-/// Whether a process listens at `address`. The system accepts connections for a process that hangs.
-async fn accepts_connections(address: &str) -> bool {
+/// Succeeds if a process listens at `address`. The system accepts connections for a process that hangs.
+async fn connect(address: &str) -> io::Result<()> {
     let sockets = Vec::from_iter(resolve_in_time(&SystemClock, address).await.unwrap_or_default());
     tokio::select! {
         biased;
-        connected = TcpStream::connect(&sockets[..]) => connected.is_ok(),
-        () = SystemClock.sleep(CONNECT_TIMEOUT) => false,
+        connected = TcpStream::connect(&sockets[..]) => connected.map(drop),
+        () = SystemClock.sleep(CONNECT_TIMEOUT) => Err(ErrorKind::TimedOut.into()),
     }
+}
+
+/// Whether the error says nothing about the other machine: this one has no address, route or permission to reach it.
+fn is_local_failure(error: &io::Error) -> bool {
+    let kinds = [
+        ErrorKind::AddrNotAvailable,
+        ErrorKind::NetworkUnreachable,
+        ErrorKind::PermissionDenied,
+    ];
+    kinds.contains(&error.kind()) || Errno::from_io_error(error) == Some(Errno::AFNOSUPPORT)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::error::RequestError;
+
+    /// Symptom: one node had run with `--advertise '${HOSTNAME}:2070'`, and no restore or recovery was possible.
+    #[tokio::test]
+    async fn an_address_that_no_client_accepts_counts_only_if_a_process_listens_there() {
+        let (folder, listener) = (
+            tempfile::tempdir().unwrap(),
+            std::net::TcpListener::bind("127.0.0.1:0").unwrap(),
+        );
+        let listening = format!("[::ffff:127.0.0.1%1]:{}", listener.local_addr().unwrap().port());
+        let has_ipv6 = std::net::TcpStream::connect(&listening).is_ok();
+        for (client, is_stopped) in [("${HOSTNAME}:2070".to_owned(), true), (listening, !has_ipv6)] {
+            let peer = "127.0.0.1:1".to_owned();
+            let old = OldCluster {
+                name: "kapu",
+                id: ClusterId(1),
+                predecessors: &[],
+                nodes: [(NodeId(1), KnownAddresses { client, peer })].into(),
+                recovered: None,
+                data_dir: folder.path(),
+                advice: "",
+            };
+            assert_eq!(old.check_stopped(Credentials::default()).await.is_ok(), is_stopped);
+        }
+    }
 
     /// Symptom: a node of an unrelated cluster replied at one address of a name, and hid an old node that hung at the
     /// other one.

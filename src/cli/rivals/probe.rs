@@ -209,7 +209,13 @@ async fn is_member(map: &ClusterMap, address: &str, sockets: &SocketAddrs) -> bo
 /// Each reply comes with its endpoint.
 pub fn replies(client: &Client, address: &str, sockets: &SocketAddrs) -> impl Stream<Item = (String, Reply)> + Unpin {
     let endpoints = BTreeSet::from_iter(sockets.iter().map(SocketAddr::to_string).chain([address.to_owned()]));
-    let request = async |endpoint: String| client.at([endpoint]).ok()?.administrator().status().await.pop();
+    let request = async |endpoint: String| match client.at([&endpoint]) {
+        Ok(client) => client.administrator().status().await.pop(),
+        Err(error) => {
+            let reason = error.to_string();
+            Some((endpoint.clone(), Err(CallError::Unreachable { endpoint, reason })))
+        }
+    };
     FuturesUnordered::from_iter(endpoints.into_iter().map(request)).filter_map(ready)
 }
 
