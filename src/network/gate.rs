@@ -261,13 +261,11 @@ impl Gate {
         } else if is_alone && std::mem::take(&mut state.is_recently_founded) {
             drop(state);
             let words = advice::refused(header.to, client);
-            let words = format!(
+            self.end_also_later(format!(
                 "this node has founded a cluster, but node {} of cluster {cluster} expects a member at this address: the data directory was lost, and both \
-                 clusters grant the same locks. {words}. Only if this is meant to be another cluster, start this node again: it then continues",
+                 clusters grant the same locks. {words}. Only if this is meant to be another cluster, start this node once with --ignore-refusal",
                 header.from
-            );
-            // Nothing is stored: one node alone must not end another one for good.
-            (self.0.on_end)(End::Refused(words));
+            ));
         }
     }
 
@@ -385,10 +383,15 @@ impl Gate {
         }
     }
 
-    /// Stops this node, also at later starts. `refusal` is one of those of the majority.
+    /// Stops this node. `refusal` is one of those of the majority.
     fn retire(&self, refusal: &Refusal) {
         let advice = advice::refused_or_copied(self.0.own, &refusal.client_address);
-        let words = format!("{refusal}; a majority of the voters refuses this data directory. {advice}");
+        let why = "a majority of the voters refuses this data directory";
+        self.end_also_later(format!("{refusal}; {why}. {advice}"));
+    }
+
+    /// Docker and Kubernetes restart a node whatever its exit code is. So the reason is stored.
+    fn end_also_later(&self, words: String) {
         (self.0.remember)(Fact::Refused(words.clone()), Box::new(|| ()));
         (self.0.on_end)(End::Refused(words));
     }

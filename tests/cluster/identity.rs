@@ -167,6 +167,10 @@ async fn members_return_after_a_power_failure_although_the_first_node_has_founde
     }
     assert_eq!(cluster.exit(NodeId(1)).await, Some(78), "{}", cluster.log(NodeId(1)));
     assert!(cluster.log(NodeId(1)).contains("both clusters grant the same locks"));
+    // Symptom: Kubernetes restarted the node, which then granted a held lock again, with the token 1.
+    cluster.start_node(NodeId(1));
+    assert_eq!(cluster.exit(NodeId(1)).await, Some(78), "{}", cluster.log(NodeId(1)));
+    assert!(cluster.log(NodeId(1)).contains("If the refusal was a mistake"));
     cluster.ready().await;
     assert!(cluster.log(NodeId(2)).contains("and continues there"));
     let found = holder(&cluster.client().await, &lock).await;
