@@ -4,6 +4,7 @@
 //! status in [`super::view`].
 
 use std::any::Any;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -56,6 +57,8 @@ pub(super) struct Inner {
     /// Held from the check of a removal or a drain until it is in the map, so that two cannot count on each other.
     pub emptying: tokio::sync::Mutex<()>,
     pub metrics: Option<Arc<Metrics>>,
+    /// Whether it has joined a cluster with this start, and has not been found [settled](NodeHandle::is_settled) yet.
+    pub is_joining: AtomicBool,
 }
 
 /// The public state of a partition.

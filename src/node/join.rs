@@ -4,6 +4,7 @@
 //! and gets the same id. After the admission is stored, the node can start without the cluster.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::admin::{Administrator, Admission};
@@ -213,7 +214,15 @@ impl NodeHandle {
             let has_room = placement.voters.len() < wanted && map.takes_replicas(own);
             placement.incoming.contains(&own) || has_room && !placement.voters.contains(&own)
         });
-        self.0.roster.is_current(own, &address, priority) && awaited.next().is_none()
+        let is_settled = self.0.roster.is_current(own, &address, priority) && awaited.next().is_none();
+        self.0.is_joining.fetch_and(!is_settled, Ordering::Relaxed);
+        is_settled
+    }
+
+    /// Whether this node is new, and the partitions still wait for its first votes. Later moves do not count: they may
+    /// go to all nodes at once.
+    pub(super) fn is_joining(&self) -> bool {
+        self.0.is_joining.load(Ordering::Relaxed) && !self.is_settled()
     }
 
     /// Waits for [`NodeHandle::is_settled`]. If the node stops before, this never completes.

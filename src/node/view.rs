@@ -282,7 +282,7 @@ impl NodeHandle {
 
     /// Why the node is not ready. `None` if it belongs to a cluster, is not suspended, knows a leader of each partition
     /// that it stores, and knows at least one leader. If it leads nothing, one of its peers must be live. None of its
-    /// replicas may lag, because Kubernetes stops the next node when this one is ready.
+    /// replicas may lag, and a new node must vote, because Kubernetes stops the next node when this one is ready.
     #[must_use]
     pub fn not_ready(&self) -> Option<String> {
         if self.0.gate.cluster() == ClusterId::default() {
@@ -300,7 +300,7 @@ impl NodeHandle {
                 return Some(NO_USABLE_PEER.to_owned());
             }
             let mut replicas = self.0.partitions.iter().map(|view| view.status());
-            let lags = replicas.any(|replica| self.lags(&replica));
+            let lags = self.is_joining() || replicas.any(|replica| self.lags(&replica));
             return lags.then(|| "this node must still catch up; see `kapu status`".to_owned());
         };
         let reason = match knows_none {

@@ -11,7 +11,7 @@ use kapu::node::{NodeBuilder, NodeHandle};
 use kapu::raft::Role;
 use kapu::types::NodeId;
 
-use crate::harness::{Cluster, P, address, eventually, status};
+use crate::harness::{Cluster, DEADLINE, P, address, eventually, status};
 
 #[tokio::test]
 async fn the_wait_for_a_leader_ends_only_when_that_node_leads() {
@@ -110,18 +110,26 @@ async fn a_node_that_cannot_send_is_not_ready() {
     cluster.close().await;
 }
 
-/// Symptom: a node was ready while it received its snapshots. So a rolling update stopped the next node, and nothing
-/// was granted for 20 s.
-#[tokio::test]
-async fn a_node_is_not_ready_until_it_has_caught_up() {
-    const LARGE: usize = 4096;
+/// Larger frames than this can be lost, as with a wrong MTU. Heartbeats still arrive.
+const LARGE: usize = 4096;
+
+/// Three nodes, and a flag that is set while they lose their large frames to the node `to`.
+async fn start_with_large_frames_lost_to(to: u64) -> (Cluster, Arc<AtomicBool>) {
     let (mut cluster, loses_large) = (Cluster::of(3), Arc::new(AtomicBool::new(true)));
     for id in 1..=3 {
         let flag = Arc::clone(&loses_large);
         let is_lost =
-            move |to: &str, frame: &Bytes| to == address(3) && frame.len() > LARGE && flag.load(Ordering::Relaxed);
+            move |at: &str, frame: &Bytes| at == address(to) && frame.len() > LARGE && flag.load(Ordering::Relaxed);
         cluster.run(lossy(&cluster, id, Arc::new(is_lost))).await;
     }
+    (cluster, loses_large)
+}
+
+/// Symptom: a node was ready while it received its snapshots. So a rolling update stopped the next node, and nothing
+/// was granted for 20 s.
+#[tokio::test]
+async fn a_node_is_not_ready_until_it_has_caught_up() {
+    let (mut cluster, loses_large) = start_with_large_frames_lost_to(3).await;
     eventually(|| cluster.handle(3).not_ready().is_none() && cluster.handle(3).map().nodes.len() == 3).await;
     cluster
         .administrator()
@@ -148,5 +156,24 @@ async fn a_node_is_not_ready_until_it_has_caught_up() {
     loses_large.store(false, Ordering::Relaxed);
     eventually(|| third.not_ready().is_none()).await;
     assert_eq!(third.status().lag_warning(), None);
+    cluster.close().await;
+}
+
+/// Symptom: the pod that replaced a node was ready before it had a vote. Kubernetes then evicted the next pod, and all
+/// locks were lost.
+#[tokio::test]
+async fn a_new_node_is_not_ready_until_it_votes() {
+    let (mut cluster, loses_large) = start_with_large_frames_lost_to(4).await;
+    cluster.replicate(&"a".repeat(LARGE)).await;
+    let administrator = cluster.administrator().with_timeout(DEADLINE);
+    administrator.remove_node(NodeId(3)).await.unwrap();
+    cluster.stop(3).await;
+    let new = cluster.builder(4).join(&cluster.administrator(), &drop).await.unwrap();
+    let handle = new.handle();
+    eventually(|| handle.not_ready().expect("it has no vote yet").contains("catch up")).await;
+    loses_large.store(false, Ordering::Relaxed);
+    eventually(|| handle.not_ready().is_none()).await;
+    assert!(status(&handle).membership.has_vote(NodeId(4)));
+    new.close().await;
     cluster.close().await;
 }
