@@ -4,6 +4,7 @@
 //! the right node, and whether that node can connect back.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -109,9 +110,13 @@ impl AcceptedFrames {
 /// What is wrong with a node at `address` if `peers` do not confirm its frames, and what to do. A text for users.
 #[must_use]
 pub fn describe_unconfirmed(peers: &[NodeId], address: &str) -> String {
+    let dns = match address.parse::<SocketAddr>() {
+        Ok(_) => "",
+        Err(_) => " If this name has a new IP address, wait until the old one has expired in the DNS caches.",
+    };
     format!(
         "is connected to node {}, but receives nothing from there. If that node runs, it cannot connect to this one at {address}: check the network and the \
-         firewalls. If this address is wrong, correct it in --peers or --peer-advertise, and restart this node",
+         firewalls.{dns} If this address is wrong, correct it in --peers or --peer-advertise, and restart this node",
         list_nodes(peers)
     )
 }

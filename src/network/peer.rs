@@ -388,7 +388,7 @@ impl Sender {
     fn note_unconfirmed(&self, is_unconfirmed: bool) {
         let peer = self.header.to;
         if self.gate.frames().set_unconfirmed(peer, is_unconfirmed) && is_unconfirmed {
-            tracing::error!(
+            tracing::warn!(
                 "this node {}",
                 describe_unconfirmed(&[peer], &self.header.node.peer_address)
             );

@@ -6,7 +6,12 @@
 #   kubectl create secret generic kapu-access --from-file certs/access.toml
 #   kubectl apply -f kapu.yaml
 #
-# Clients in Kubernetes use KAPU_ENDPOINTS=kapu.default.svc:2070. All pods share one certificate.
+# Make all later changes in this file: the next `kubectl apply` undoes `kubectl scale`, `edit` and `patch`.
+#
+# All pods share one certificate. Clients of REST, etcd and Kahuna use kapu.default.svc:2070. The command `kapu` and the
+# Rust client should name the pods; then they also work while no pod is ready:
+#
+#   KAPU_ENDPOINTS=kapu-1.kapu-nodes.default.svc:2070,kapu-2.kapu-nodes.default.svc:2070,kapu-3.kapu-nodes.default.svc:2070
 
 # One file for each pod. The first three pods found the cluster. Later pods, and pods with a new volume, join it.
 apiVersion: v1
@@ -83,7 +88,7 @@ spec:
   ordinals: {start: 1}
   # No pod becomes ready alone.
   podManagementPolicy: Parallel
-  # Before an update stops the next pod, the last one catches up, and its old address expires in DNS caches.
+  # Before an update stops the next pod, the old address of the last one expires in the DNS caches.
   minReadySeconds: 30
   selector:
     matchLabels: {app.kubernetes.io/name: kapu}

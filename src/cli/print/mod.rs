@@ -16,6 +16,8 @@ pub enum File {
     Compose,
     /// Three nodes on three machines, for Kubernetes
     Kubernetes,
+    /// A pod that restores or recovers these nodes
+    KubernetesRestore,
     /// A dashboard for Grafana
     Grafana,
     /// Alert rules for Prometheus
@@ -28,6 +30,7 @@ impl File {
             Self::Systemd => include_str!("kapu.service"),
             Self::Compose => include_str!("compose.yaml"),
             Self::Kubernetes => include_str!("kubernetes.yaml"),
+            Self::KubernetesRestore => include_str!("kubernetes-restore.yaml"),
             Self::Alerts => include_str!("alerts.yaml"),
             Self::Grafana => return grafana::dashboard(),
         };
@@ -57,7 +60,7 @@ mod tests {
         let serve = cli.find_subcommand("serve").unwrap();
         let arguments = cli.get_arguments().chain(serve.get_arguments());
         let known: Vec<&str> = arguments.filter_map(|argument| argument.get_env()?.to_str()).collect();
-        for text in [File::Compose.text(), File::Kubernetes.text()] {
+        for text in [File::Compose, File::Kubernetes, File::KubernetesRestore].map(File::text) {
             let words = text.split(|letter: char| !letter.is_ascii_uppercase() && letter != '_');
             for variable in words.filter(|word| word.starts_with("KAPU_")) {
                 assert!(known.contains(&variable), "{variable}");
