@@ -75,7 +75,7 @@ pub struct NodeConfig {
     pub zone: String,
     /// While this node leads the system partition, it replaces the replicas of nodes that are silent for this time.
     pub replace_after: Duration,
-    /// Start even if this data directory was refused as an outdated copy by mistake.
+    /// Start even if this data directory was refused by mistake, as an outdated copy or as a second cluster.
     pub ignore_refusal: bool,
     /// The duration of a tick.
     pub tick: Duration,

@@ -80,7 +80,8 @@ pub const TOLERANT_VOTERS_MIN: usize = 3;
 pub const PARTITION_MEMBERS_MAX: usize = 2 * REPLICATION_MAX;
 /// A node counts as silent after this number of election timeouts without a heartbeat.
 pub const SILENT_AFTER_TIMEOUTS: u64 = 2;
-/// A voter lags if it lacks an entry that was committed this number of ticks ago. It notices that within twice as many.
+/// A voter lags if it lacks an entry that was committed this number of ticks ago. It detects that after at most twice
+/// this number.
 pub const LAG_TICKS: u64 = 150;
 /// The maximum length of the name of a zone, in bytes.
 pub const ZONE_BYTES_MAX: usize = 32;
@@ -234,7 +235,7 @@ pub const SNAPSHOT_REPLACE_TICKS: u32 = 30;
 pub const SNAPSHOT_ABANDON_TICKS: u32 = 500;
 /// The number of ticks without requests after which an open snapshot is closed.
 pub const SNAPSHOT_IDLE_TICKS_MAX: u32 = 200;
-/// The same if a follower has only a part of the rows: with another snapshot, it must begin again.
+/// Replaces [`SNAPSHOT_IDLE_TICKS_MAX`] during an unfinished transfer, because a new snapshot would restart it.
 pub const SNAPSHOT_INTERRUPTED_TICKS_MAX: u32 = LOG_KEPT_FOR_SILENT_TICKS;
 /// The factor by which the limits of the log are greater while a follower receives a snapshot.
 pub const LOG_KEPT_FOR_SNAPSHOT_MAX: u64 = 4;

@@ -137,10 +137,10 @@ impl NodeStatus {
         self.partitions.iter().map(|replica| replica.state_bytes).sum()
     }
 
-    /// What users read if replicas of this node [lag](PartitionStatus::lags).
+    /// What users read if replicas of this node [lag](PartitionStatus::is_catching_up).
     #[must_use]
     pub fn lag_warning(&self) -> Option<String> {
-        let partitions = match self.replicas().filter(|replica| replica.lags).count() {
+        let partitions = match self.replicas().filter(|replica| replica.is_catching_up).count() {
             0 => return None,
             1 => "1 partition".to_owned(),
             count => format!("{count} partitions"),
@@ -273,7 +273,7 @@ pub struct PartitionStatus {
     pub last_token: u64,
     /// Whether it is a voter that lacks entries which were committed seconds ago, or while the node was away. Until it
     /// has them, it does not help to commit new ones.
-    pub lags: bool,
+    pub is_catching_up: bool,
 }
 
 impl PartitionStatus {

@@ -325,7 +325,7 @@ pub fn stalled_partitions(view: &ClusterView) -> Option<String> {
     let lags = |node, partition| {
         view.status(node)
             .and_then(|status| status.replica(partition))
-            .is_some_and(|replica| replica.lags)
+            .is_some_and(|replica| replica.is_catching_up)
     };
     let is_stalled = |led: &PartitionStatus| {
         let is_live = |node| {

@@ -272,7 +272,7 @@ An owner that is cut off until its work has ended may not be told either.
 Until its work has stopped, only the fencing token protects the resource. So stop the
 owner first, if you can.")]
     ForceRelease(ops::ForceReleaseArgs),
-    /// Show all nodes and partitions; exits with 0 if every partition has a leader
+    /// Show all nodes and partitions; exits with 0 if every partition has a leader that can commit
     #[command(after_help = "Examples:
   kapu status --endpoints 10.0.0.1:2070
   kapu status --check                    # for monitoring")]

@@ -59,8 +59,8 @@ pub struct ServeArgs {
     /// A TOML file with the same settings, with underscores: node_id = 1
     #[arg(long, env = "KAPU_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Start even if this data directory was refused as an outdated copy. Give it once, if the refusal was a mistake.
-    /// This cannot be undone: if the copy is outdated, locks are lost and fencing tokens can repeat.
+    /// Start even if this data directory was refused as an outdated copy, or as a second cluster. Give it once, if the
+    /// refusal was a mistake. This cannot be undone: if it was none, locks are lost and fencing tokens can repeat.
     #[arg(long)]
     ignore_refusal: bool,
     /// Stop when stdin ends, which happens when the parent process dies.

@@ -176,7 +176,7 @@ struct NodeRow {
     /// Why the node does not take part in its cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     waits_for: Option<String>,
-    /// What it still lacks. `--check` asks the leaders instead, and waits a moment.
+    /// The node's own report that it is catching up. `--check` uses the reports of the leaders instead.
     #[serde(skip_serializing_if = "Option::is_none")]
     lag: Option<String>,
     /// This does not fail `--check`: the node still votes, and an upgrade must not wait for a new disk.

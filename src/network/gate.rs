@@ -6,7 +6,7 @@
 //!   a later state of this disk. The disk may have lost a vote or an acknowledgement. So the node neither sends nor
 //!   processes messages of partitions until that member accepts its frames again, also after a restart.
 //!
-//! A single member cannot retire a disk. Only if a majority of the voters refuses it, the node stores this and stops.
+//! The node stores a refusal and stops if it comes from a majority of the voters, or just after it has founded alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -261,9 +261,9 @@ impl Gate {
         } else if is_alone && std::mem::take(&mut state.is_recently_founded) {
             drop(state);
             let words = advice::refused(header.to, client);
-            self.end_also_later(format!(
+            self.store_refusal_and_end(format!(
                 "this node has founded a cluster, but node {} of cluster {cluster} expects a member at this address: the data directory was lost, and both \
-                 clusters grant the same locks. {words}. Only if this is meant to be another cluster, start this node once with --ignore-refusal",
+                 clusters grant the same locks. {words}. The refusal is a mistake only if this is meant to be another cluster",
                 header.from
             ));
         }
@@ -387,11 +387,11 @@ impl Gate {
     fn retire(&self, refusal: &Refusal) {
         let advice = advice::refused_or_copied(self.0.own, &refusal.client_address);
         let why = "a majority of the voters refuses this data directory";
-        self.end_also_later(format!("{refusal}; {why}. {advice}"));
+        self.store_refusal_and_end(format!("{refusal}; {why}. {advice}"));
     }
 
     /// Docker and Kubernetes restart a node whatever its exit code is. So the reason is stored.
-    fn end_also_later(&self, words: String) {
+    fn store_refusal_and_end(&self, words: String) {
         (self.0.remember)(Fact::Refused(words.clone()), Box::new(|| ()));
         (self.0.on_end)(End::Refused(words));
     }

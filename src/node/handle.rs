@@ -57,8 +57,8 @@ pub(super) struct Inner {
     /// Held from the check of a removal or a drain until it is in the map, so that two cannot count on each other.
     pub emptying: tokio::sync::Mutex<()>,
     pub metrics: Option<Arc<Metrics>>,
-    /// Whether it has joined a cluster with this start, and has not been found [settled](NodeHandle::is_settled) yet.
-    pub is_joining: AtomicBool,
+    /// Whether [`NodeHandle::is_joining`] has been false.
+    pub has_joined: AtomicBool,
 }
 
 /// The public state of a partition.

@@ -11,7 +11,7 @@ use crate::admin::{Administrator, Admission};
 use crate::config::{NodeConfig, check_reachable};
 use crate::env::Env;
 use crate::error::AdminError;
-use crate::map::{Health, MapNode};
+use crate::map::{ClusterMap, Health, MapNode, Placement};
 use crate::node::{Node, NodeBuilder, NodeHandle, StartError, stored_cluster};
 use crate::storage::{self, Home};
 use crate::types::{ClusterId, Incarnation, NodeId, StorageId};
@@ -206,23 +206,32 @@ impl NodeHandle {
     /// More replicas may follow, to balance the load.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        let ((own, address, priority), map) = (self.own_address(), self.map());
-        // The leader may know that a silent node is lost.
-        let health = |node| if self.is_live(node) { Health::Live } else { Health::Lost };
-        let mut awaited = map.each_placement().filter(|(partition, placement)| {
-            let wanted = map.voters_wanted(*partition, health);
-            let has_room = placement.voters.len() < wanted && map.takes_replicas(own);
-            placement.incoming.contains(&own) || has_room && !placement.voters.contains(&own)
-        });
-        let is_settled = self.0.roster.is_current(own, &address, priority) && awaited.next().is_none();
-        self.0.is_joining.fetch_and(!is_settled, Ordering::Relaxed);
-        is_settled
+        let (own, address, priority) = self.own_address();
+        self.0.roster.is_current(own, &address, priority) && !self.is_awaited(&self.map(), |_| true)
     }
 
-    /// Whether this node is new, and the partitions still wait for its first votes. Later moves do not count: they may
-    /// go to all nodes at once.
+    /// Whether a partition has room for the vote of this node, or makes a move to it that `counts`.
+    fn is_awaited(&self, map: &ClusterMap, counts: impl Fn(&Placement) -> bool) -> bool {
+        let own = self.id();
+        // The leader may know that a silent node is lost.
+        let health = |node| if self.is_live(node) { Health::Live } else { Health::Lost };
+        map.each_placement().any(|(partition, placement)| {
+            let has_room = placement.voters.len() < map.voters_wanted(partition, health) && map.takes_replicas(own);
+            placement.incoming.contains(&own) && counts(placement) || has_room && !placement.voters.contains(&own)
+        })
+    }
+
+    /// Whether this node is no founder, and a partition with too few voters waits for it. Once that was false, it stays
+    /// false until the next start: a higher replication would otherwise make all nodes unready at once.
     pub(super) fn is_joining(&self) -> bool {
-        self.0.is_joining.load(Ordering::Relaxed) && !self.is_settled()
+        if !self.0.config.voters.is_empty() || self.0.has_joined.load(Ordering::Relaxed) {
+            return false;
+        }
+        let grows = |placement: &Placement| placement.incoming.len() > placement.outgoing.len();
+        let map = self.map();
+        let is_joining = !map.nodes.contains_key(&self.id()) || self.is_awaited(&map, grows);
+        self.0.has_joined.fetch_or(!is_joining, Ordering::Relaxed);
+        is_joining
     }
 
     /// Waits for [`NodeHandle::is_settled`]. If the node stops before, this never completes.

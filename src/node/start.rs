@@ -104,7 +104,7 @@ impl NodeBuilder {
             directory: Arc::clone(&exchange.directory),
             state_writes,
             snapshots: shared.snapshots.clone(),
-            is_joining: (config.voters.is_empty() && inbound.starts() == 1).into(),
+            has_joined: false.into(),
             config,
             clock: Arc::clone(&env.clock),
             mailboxes,

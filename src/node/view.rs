@@ -15,9 +15,6 @@ use crate::status::{Findings, NodeInfo, NodeStatus, PartitionStatus};
 use crate::storage::PeerLife;
 use crate::types::{ClusterId, NodeId, PartitionId, Term, list_nodes};
 
-const NO_USABLE_PEER: &str = "this node has no usable peer: its messages do not arrive, or all other nodes are \
-                              stopping or have hung disks; see `kapu status`";
-
 impl NodeHandle {
     /// The settings of this node.
     #[must_use]
@@ -254,7 +251,7 @@ impl NodeHandle {
                 ..status
             },
             status if status.has_state() => PartitionStatus {
-                lags: self.lags(&status),
+                is_catching_up: self.lags(&status),
                 ..status
             },
             PartitionStatus { partition, .. } => PartitionStatus {
@@ -271,7 +268,7 @@ impl NodeHandle {
         }
     }
 
-    /// As [`PartitionStatus::lags`]. After a start, a follower lags until its leader has said what is committed.
+    /// As [`PartitionStatus::is_catching_up`]. After a start, a follower lags until its leader has said what is committed.
     fn lags(&self, replica: &PartitionStatus) -> bool {
         let lacks_entries = match self.0.directory.due_entry(replica.partition) {
             Some(due) => replica.last < due,
@@ -296,12 +293,7 @@ impl NodeHandle {
         let mut all = leaders.iter().zip(&self.0.partitions);
         let missing = all.position(|(leader, view)| leader.is_none() && (knows_none || view.status().has_state()));
         let Some(partition) = missing else {
-            if self.is_cut_off(&leaders) {
-                return Some(NO_USABLE_PEER.to_owned());
-            }
-            let mut replicas = self.0.partitions.iter().map(|view| view.status());
-            let lags = self.is_joining() || replicas.any(|replica| self.lags(&replica));
-            return lags.then(|| "this node must still catch up; see `kapu status`".to_owned());
+            return self.not_ready_with_leaders(&leaders).map(str::to_owned);
         };
         let reason = match knows_none {
             true => "this node knows no leader of any partition".to_owned(),
@@ -314,6 +306,21 @@ impl NodeHandle {
             true => reason,
             false => format!("{reason}, and gets no heartbeats from node {}", list_nodes(silent)),
         })
+    }
+
+    /// The reasons that remain if the node knows all leaders.
+    fn not_ready_with_leaders(&self, leaders: &[Option<NodeId>]) -> Option<&'static str> {
+        if self.is_cut_off(leaders) {
+            Some(
+                "this node has no usable peer: its messages do not arrive, or all other nodes are stopping or have \
+                 hung disks; see `kapu status`",
+            )
+        } else if self.is_joining() {
+            Some("this node is new, and does not vote in all its partitions yet; see `kapu node list`")
+        } else {
+            let lags = self.0.partitions.iter().any(|view| self.lags(&view.status()));
+            lags.then_some("this node must still catch up; see `kapu status`")
+        }
     }
 
     /// Whether this node leads nothing and has no usable peer. A peer that gets no heartbeats from this node reports

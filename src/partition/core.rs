@@ -219,7 +219,7 @@ impl Core {
             pause_ms: self.machine.pause_ms(),
             last_token: self.machine.last_token(),
             // Only the node can know this, from the heartbeats.
-            lags: false,
+            is_catching_up: false,
         }
     }
 

@@ -294,9 +294,10 @@ pub enum StorageError {
         /// How the loss was noticed.
         reason: String,
     },
-    /// A majority of the voters has refused the directory.
+    /// A majority of the voters has refused the directory, or it has founded a second cluster.
     #[error(
-        "{file} was refused by the other nodes: {reason}.\nIf the refusal was a mistake, start this node once with --ignore-refusal"
+        "{file} was refused by the other nodes: {reason}.\nOnly if the refusal was a mistake, start this node once with --ignore-refusal. If it was not, a \
+         lock can then have two holders"
     )]
     Refused {
         /// The file.

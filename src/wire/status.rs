@@ -93,7 +93,7 @@ fn encode_partition(status: &PartitionStatus) -> pb::PartitionStatus {
         state_bytes: status.state_bytes,
         pause_ms: status.pause_ms,
         last_token: status.last_token,
-        lags: status.lags,
+        is_catching_up: status.is_catching_up,
     }
 }
 
@@ -230,7 +230,7 @@ fn decode_partition(status: &pb::PartitionStatus) -> Result<PartitionStatus, Dec
         state_bytes: status.state_bytes,
         pause_ms: status.pause_ms,
         last_token: status.last_token,
-        lags: status.lags,
+        is_catching_up: status.is_catching_up,
     })
 }
 

@@ -170,11 +170,17 @@ async fn members_return_after_a_power_failure_although_the_first_node_has_founde
     // Symptom: Kubernetes restarted the node, which then granted a held lock again, with the token 1.
     cluster.start_node(NodeId(1));
     assert_eq!(cluster.exit(NodeId(1)).await, Some(78), "{}", cluster.log(NodeId(1)));
-    assert!(cluster.log(NodeId(1)).contains("If the refusal was a mistake"));
+    assert!(cluster.log(NodeId(1)).contains("Only if the refusal was a mistake"));
     cluster.ready().await;
     assert!(cluster.log(NodeId(2)).contains("and continues there"));
     let found = holder(&cluster.client().await, &lock).await;
     assert_eq!(found.map(|(owner, token, _)| (owner, token)), Some((keeper, token)));
+    let listened = cluster.log(NodeId(1)).matches("listening on").count();
+    cluster.start_node_with(NodeId(1), &["--ignore-refusal"]);
+    until("node 1 continues its new cluster", async || {
+        (cluster.log(NodeId(1)).matches("listening on").count() > listened).then_some(())
+    })
+    .await;
 }
 
 /// A second process starts with the unit file of node 2 on another machine.

@@ -138,8 +138,9 @@ async fn a_node_is_not_ready_until_it_has_caught_up() {
         .unwrap();
     cluster.administrator().await_leader(P, NodeId(1)).await.unwrap();
     cluster.replicate(&"a".repeat(LARGE)).await;
-    let lags =
-        |node: &NodeHandle| node.not_ready().is_some_and(|reason| reason.contains("catch up")) && status(node).lags;
+    let lags = |node: &NodeHandle| {
+        node.not_ready().is_some_and(|reason| reason.contains("catch up")) && status(node).is_catching_up
+    };
     eventually(|| lags(&cluster.handle(3))).await;
 
     cluster.stop(3).await;
@@ -168,9 +169,15 @@ async fn a_new_node_is_not_ready_until_it_votes() {
     let administrator = cluster.administrator().with_timeout(DEADLINE);
     administrator.remove_node(NodeId(3)).await.unwrap();
     cluster.stop(3).await;
-    let new = cluster.builder(4).join(&cluster.administrator(), &drop).await.unwrap();
+    let join = async || {
+        let new = cluster.builder(4).join(&cluster.administrator(), &drop).await.unwrap();
+        eventually(|| new.handle().not_ready().expect("it has no vote yet").contains("is new")).await;
+        new
+    };
+    // A restart changes nothing.
+    join().await.stop().await;
+    let new = join().await;
     let handle = new.handle();
-    eventually(|| handle.not_ready().expect("it has no vote yet").contains("catch up")).await;
     loses_large.store(false, Ordering::Relaxed);
     eventually(|| handle.not_ready().is_none()).await;
     assert!(status(&handle).membership.has_vote(NodeId(4)));

@@ -316,7 +316,7 @@ fn status() -> Bytes {
         state_bytes: 1_000_000,
         pause_ms: 1,
         last_token: 7,
-        lags: true,
+        is_catching_up: true,
     };
     let status = NodeStatus {
         cluster: "test".to_owned(),

@@ -2244,7 +2244,7 @@ pub struct PartitionStatus {
     pub last_token: u64,
     /// Whether it is a voter that lacks entries which were committed seconds ago, or while the node was away.
     #[prost(bool, tag = "23")]
-    pub lags: bool,
+    pub is_catching_up: bool,
 }
 /// The leader's information about a follower.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

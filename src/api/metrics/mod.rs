@@ -227,7 +227,7 @@ impl Exporter {
         out.register(
             "kapu_lagging_partitions",
             "Partitions in which this node votes, and must still catch up; the system partition counts",
-            gauge(status.replicas().filter(|replica| replica.lags).count()),
+            gauge(status.replicas().filter(|replica| replica.is_catching_up).count()),
         );
         out.register(
             "kapu_moving_partitions",

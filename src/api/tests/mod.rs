@@ -142,7 +142,7 @@ fn status() -> NodeStatus {
         state_bytes: 0,
         pause_ms: 0,
         last_token: 0,
-        lags: false,
+        is_catching_up: false,
     };
     NodeStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -45,7 +45,7 @@ fn a_partition_is_stalled_if_its_majority_needs_a_voter_that_lags() {
         leader.partitions[0].followers = [(2, second_is_live), (3, true)].map(follower).into();
         leader.partitions[0].commit = Index(commit);
         let mut third = status(3, &[(Role::Follower, 1)]);
-        third.partitions[0].lags = third_lags;
+        third.partitions[0].is_catching_up = third_lags;
         let view = ClusterView::of(vec![("h1:1".into(), Ok(leader)), ("h3:1".into(), Ok(third))]);
         assert_eq!(stalled_partitions(&view).is_some(), is_stalled);
     }

@@ -107,7 +107,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has not caught up in {{ $value }} partitions. Do not stop another node."
-          description: "`kapu status` shows the progress. Check its disk, and the bandwidth and round trip of its link."
+          description: "`kapu status` shows the progress. Check its disk and its link. Unlike KapuNodeLags, this also fires if the cluster has few writes."
 
       - alert: KapuLeadersChangeOften
         expr: sum by (job) (increase(kapu_leader_changes_total[5m])) > 0

@@ -88,7 +88,7 @@ spec:
   ordinals: {start: 1}
   # No pod becomes ready alone.
   podManagementPolicy: Parallel
-  # Before an update stops the next pod, the old address of the last one expires in the DNS caches.
+  # Before an update stops the next pod, wait until the old address of the last one has expired in the DNS caches.
   minReadySeconds: 30
   selector:
     matchLabels: {app.kubernetes.io/name: kapu}

@@ -73,7 +73,7 @@ impl OldCluster<'_> {
             "checking whether the other nodes run: {}",
             addresses.join(", ")
         ));
-        // Each request names its own endpoint. An old address would not do here: it may be invalid.
+        // This endpoint is never called: each request names its own. An old address may be invalid.
         let client = Client::connect_with([CLIENT_ADDRESS_DEFAULT], credentials).await?;
         let harmless = self.check_all(&client, &addresses).await?;
         // A client address may be wrong, or blocked for this machine. Raft keeps the peer addresses right.

@@ -181,7 +181,7 @@ pub fn own_addresses(config: &NodeConfig) -> BTreeSet<String> {
     peer.chain([&config.client_address]).cloned().collect()
 }
 
-/// Empty if the lookup fails. Only the resolver of the system limits its time.
+/// Empty if the lookup fails. Only the resolver of the system limits its time: a late answer still finds a rival.
 async fn resolve(address: &str) -> SocketAddrs {
     let sockets = lookup_host(address).await.into_iter().flatten();
     sockets.take(limits::NAME_ADDRESSES_MAX).collect()

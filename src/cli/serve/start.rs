@@ -109,7 +109,7 @@ async fn check_own_address(node: &Node, config: &ServeConfig, credentials: &Cred
     };
     note(format_args!(
         "clients will look for this node at {}, but it does not reach itself there: {reason}. If clients cannot reach it either, they lose the locks \
-         of the partitions that it leads; then correct --advertise. A new IP address of a name may only wait for the DNS caches",
+         of the partitions that it leads; then correct --advertise. If this name has a new IP address, wait until the old one has expired in the DNS caches",
         config.node.client_address
     ));
 }

@@ -30,7 +30,7 @@ pub fn status(node: u64, partitions: &[(Role, u64)]) -> NodeStatus {
         state_bytes: 1_500_000,
         pause_ms: 0,
         last_token: 0,
-        lags: false,
+        is_catching_up: false,
     };
     NodeStatus {
         cluster: "kapu".into(),

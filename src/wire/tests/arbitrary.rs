@@ -278,7 +278,7 @@ pub fn partition_status() -> impl Strategy<Value = PartitionStatus> {
             state_bytes: numbers[0],
             pause_ms: numbers[1],
             last_token: numbers[2],
-            lags: numbers[3] % 2 == 0,
+            is_catching_up: numbers[3] % 2 == 0,
             membership: Arc::new(membership),
             followers: followers
                 .into_iter()

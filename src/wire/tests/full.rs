@@ -48,7 +48,7 @@ fn partition(partition: u32) -> PartitionStatus {
         state_bytes: u64::MAX,
         pause_ms: u64::MAX,
         last_token: u64::MAX,
-        lags: true,
+        is_catching_up: true,
     }
 }
 
