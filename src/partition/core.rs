@@ -272,6 +272,8 @@ impl Core {
     fn tick(&mut self) {
         self.awake_ticks = self.awake_ticks.saturating_sub(1);
         self.raft.tick();
+        let (leads, log_base) = (self.raft.role() == Role::Leader, self.raft.log().base().index);
+        self.snapshots.forget_hopeless_transfers(leads, log_base);
         self.snapshots.tick();
         self.snapshots.abandon_if_needless(&self.raft);
         self.follow_map();

@@ -30,7 +30,7 @@ use crate::limits;
 use crate::machine::StateMachine;
 use crate::raft::{Body, Membership, Message, Position, Raft, SnapshotEnd, SnapshotRows};
 use crate::storage::StateMark;
-use crate::types::{LogTime, NodeId};
+use crate::types::{Index, LogTime, NodeId};
 
 /// A step that the actor executes for a snapshot.
 pub enum Step {
@@ -163,6 +163,14 @@ impl Snapshots {
             Some(_) => self.outgoing.unfinished.remove(&to),
         };
         self.send.push((to, Body::SnapshotRows(rows)));
+    }
+
+    /// Stops waiting for interrupted transfers if their followers would get no offer of the open snapshot again. While
+    /// it is open, the state store cannot reuse its space.
+    pub fn forget_hopeless_transfers(&mut self, leads: bool, log_base: Index) {
+        if !leads || self.outgoing.open.is_some_and(|at| at.index < log_base) {
+            self.outgoing.unfinished.clear();
+        }
     }
 
     /// The position of the open snapshot while followers receive it: the log after it is kept for them.

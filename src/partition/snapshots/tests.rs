@@ -283,7 +283,13 @@ fn an_unused_snapshot_is_closed() {
 #[test]
 fn an_interrupted_transfer_keeps_its_snapshot_open_for_longer() {
     let (idle, interrupted) = (limits::SNAPSHOT_IDLE_TICKS_MAX, limits::SNAPSHOT_INTERRUPTED_TICKS_MAX);
-    for (finished, expected) in [(&[][..], interrupted), (&[3], interrupted), (&[2, 3], idle)] {
+    for (finished, leads, log_base, expected) in [
+        (&[][..], true, 10, interrupted),
+        (&[3], true, 10, interrupted),
+        (&[2, 3], true, 10, idle),
+        (&[], false, 10, idle),
+        (&[], true, 11, idle),
+    ] {
         let mut snapshots = Snapshots::default();
         snapshots.outgoing.open = Some(at(10));
         for node in [2, 3] {
@@ -298,6 +304,7 @@ fn an_interrupted_transfer_keeps_its_snapshot_open_for_longer() {
             });
             snapshots.read(NodeId(node), Box::new(last));
         }
+        snapshots.forget_hopeless_transfers(leads, Index(log_base));
         (1..expected).for_each(|_| snapshots.tick());
         assert!(snapshots.pinned().is_some(), "{finished:?}");
         snapshots.tick();
