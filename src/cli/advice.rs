@@ -322,25 +322,12 @@ pub fn lagging_nodes(before: &ClusterView, now: &ClusterView) -> Option<String> 
 
 /// Names the partitions whose leader has no majority without a voter that must still catch up.
 pub fn stalled_partitions(view: &ClusterView) -> Option<String> {
-    let lags = |node, partition| {
-        view.status(node)
-            .and_then(|status| status.replica(partition))
-            .is_some_and(|replica| replica.is_catching_up)
-    };
     let is_stalled = |led: &PartitionStatus| {
-        let is_live = |node| {
-            Some(node) == led.leader
-                || led
-                    .followers
-                    .iter()
-                    .any(|follower| follower.node == node && follower.is_live)
-        };
-        led.commit < led.last
-            && led.membership.voters().any(|node| lags(node, led.partition))
-            && led.membership.reached(is_live)
-            && !led
-                .membership
-                .reached(|node| is_live(node) && !lags(node, led.partition))
+        let replica_of = |node| view.status(node)?.replica(led.partition);
+        let lags = |node| replica_of(node).is_some_and(|own| own.is_catching_up && own.last < led.commit);
+        let silent = || led.followers.iter().filter(|follower| !follower.is_live);
+        let is_live = |node| silent().all(|follower| follower.node != node);
+        led.membership.voters().any(lags) && !led.membership.reached(|node| is_live(node) && !lags(node))
     };
     let partitions = name_partitions(view, is_stalled)?;
     Some(format!(

@@ -30,10 +30,11 @@ fn only_the_dead_nodes_of_partitions_without_a_leader_are_needed() {
 /// Symptom: `kapu status` exited with 0 during 83 s without a grant, while the only follower received a snapshot.
 #[test]
 fn a_partition_is_stalled_if_its_majority_needs_a_voter_that_lags() {
-    for (second_is_live, third_lags, commit, is_stalled) in [
+    for (second_is_live, third_lags, third_last, is_stalled) in [
         (false, true, 8, true),
         (true, true, 8, false),
         (false, false, 8, false),
+        // It has just started, and lacks nothing.
         (false, true, 9, false),
     ] {
         let mut leader = view(Role::Leader, [""; 3]).status(NodeId(1)).unwrap().clone();
@@ -43,9 +44,9 @@ fn a_partition_is_stalled_if_its_majority_needs_a_voter_that_lags() {
             is_live,
         };
         leader.partitions[0].followers = [(2, second_is_live), (3, true)].map(follower).into();
-        leader.partitions[0].commit = Index(commit);
+        leader.partitions[0].commit = Index(9);
         let mut third = status(3, &[(Role::Follower, 1)]);
-        third.partitions[0].is_catching_up = third_lags;
+        (third.partitions[0].is_catching_up, third.partitions[0].last) = (third_lags, Index(third_last));
         let view = ClusterView::of(vec![("h1:1".into(), Ok(leader)), ("h3:1".into(), Ok(third))]);
         assert_eq!(stalled_partitions(&view).is_some(), is_stalled);
     }
