@@ -4,7 +4,6 @@
 //! status in [`super::view`].
 
 use std::any::Any;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -57,8 +56,6 @@ pub(super) struct Inner {
     /// Held from the check of a removal or a drain until it is in the map, so that two cannot count on each other.
     pub emptying: tokio::sync::Mutex<()>,
     pub metrics: Option<Arc<Metrics>>,
-    /// Whether [`NodeHandle::is_joining`] has been false.
-    pub has_joined: AtomicBool,
 }
 
 /// The public state of a partition.

@@ -4,7 +4,6 @@
 //! and gets the same id. After the admission is stored, the node can start without the cluster.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::admin::{Administrator, Admission};
@@ -14,7 +13,7 @@ use crate::error::AdminError;
 use crate::map::{ClusterMap, Health, MapNode, Placement};
 use crate::node::{Node, NodeBuilder, NodeHandle, StartError, stored_cluster};
 use crate::storage::{self, Home};
-use crate::types::{ClusterId, Incarnation, NodeId, StorageId};
+use crate::types::{ClusterId, Incarnation, NodeId, PartitionId, StorageId};
 
 /// Receives progress messages for users.
 pub type OnProgress<'a> = &'a (dyn Fn(String) + Send + Sync);
@@ -206,32 +205,25 @@ impl NodeHandle {
     /// More replicas may follow, to balance the load.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        let (own, address, priority) = self.own_address();
-        self.0.roster.is_current(own, &address, priority) && !self.is_awaited(&self.map(), |_| true)
-    }
-
-    /// Whether a partition has room for the vote of this node, or makes a move to it that `counts`.
-    fn is_awaited(&self, map: &ClusterMap, counts: impl Fn(&Placement) -> bool) -> bool {
-        let own = self.id();
+        let ((own, address, priority), map) = (self.own_address(), self.map());
         // The leader may know that a silent node is lost.
         let health = |node| if self.is_live(node) { Health::Live } else { Health::Lost };
-        map.each_placement().any(|(partition, placement)| {
-            let has_room = placement.voters.len() < map.voters_wanted(partition, health) && map.takes_replicas(own);
-            placement.incoming.contains(&own) && counts(placement) || has_room && !placement.voters.contains(&own)
-        })
+        let mut awaited = map.each_placement().filter(|(partition, placement)| {
+            let wanted = map.voters_wanted(*partition, health);
+            let has_room = placement.voters.len() < wanted && map.takes_replicas(own);
+            placement.incoming.contains(&own) || has_room && !placement.voters.contains(&own)
+        });
+        self.0.roster.is_current(own, &address, priority) && awaited.next().is_none()
     }
 
-    /// Whether this node is no founder, and a partition with too few voters waits for it. Once that was false, it stays
-    /// false until the next start: a higher replication would otherwise make all nodes unready at once.
+    /// Whether this node has joined the cluster, and partitions with too few voters still wait for its vote.
     pub(super) fn is_joining(&self) -> bool {
-        if !self.0.config.voters.is_empty() || self.0.has_joined.load(Ordering::Relaxed) {
-            return false;
-        }
-        let grows = |placement: &Placement| placement.incoming.len() > placement.outgoing.len();
-        let map = self.map();
-        let is_joining = !map.nodes.contains_key(&self.id()) || self.is_awaited(&map, grows);
-        self.0.has_joined.fetch_or(!is_joining, Ordering::Relaxed);
-        is_joining
+        let (own, map) = (self.id(), self.map());
+        let votes_in = |partition: PartitionId| {
+            let view = self.0.partitions.get(partition.0 as usize);
+            view.is_some_and(|view| view.status().membership.has_vote(own))
+        };
+        self.0.config.voters.is_empty() && (!map.nodes.contains_key(&own) || is_awaited(&map, own, votes_in))
     }
 
     /// Waits for [`NodeHandle::is_settled`]. If the node stops before, this never completes.
@@ -239,5 +231,78 @@ impl NodeHandle {
         while !self.is_settled() {
             self.0.clock.sleep(SETTLE_PAUSE).await;
         }
+    }
+}
+
+/// Whether a partition with keys has too few voters, and waits for `node`. False for a node that is an old voter of such
+/// a partition. Otherwise all nodes would be unready at once while the replication rises.
+fn is_awaited(map: &ClusterMap, node: NodeId, votes_in: impl Fn(PartitionId) -> bool) -> bool {
+    let has_room = |placement: &Placement| placement.voters.len() < map.replication;
+    let grows = |placement: &Placement| placement.incoming.len() > placement.outgoing.len();
+    let short = || {
+        map.each_placement()
+            .filter(|(partition, placement)| *partition != map.system() && (has_room(placement) || grows(placement)))
+    };
+    let is_old = short().any(|(_, placement)| placement.voters.contains(&node) && !placement.incoming.contains(&node));
+    // A node stays in `incoming` until the other new voters have their votes, too. They may be dead.
+    let is_missing = short().any(|(partition, placement)| match placement.incoming.contains(&node) {
+        true => !votes_in(partition),
+        false => has_room(placement),
+    });
+    is_missing && !is_old && map.takes_replicas(node)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The awaited ones of nodes 1 to 4. Each placement has its voters, incoming and outgoing nodes.
+    fn awaited(replication: usize, placements: &[[&[u64]; 3]], votes: bool) -> Vec<u64> {
+        let nodes = |ids: &[u64]| Vec::from_iter(ids.iter().copied().map(NodeId));
+        let placement = |[voters, incoming, outgoing]: &[&[u64]; 3]| Placement {
+            voters: nodes(voters),
+            incoming: nodes(incoming).into_iter().collect(),
+            outgoing: nodes(outgoing).into_iter().collect(),
+            revision: 1,
+        };
+        let system: [&[u64]; 3] = [&[1], &[], &[]];
+        let map = ClusterMap {
+            nodes: (1..=4).map(|id| (NodeId(id), MapNode::default())).collect(),
+            placements: placements
+                .iter()
+                .chain([&system])
+                .map(|ids| placement(ids).into())
+                .collect(),
+            partitions: placements.len().try_into().unwrap(),
+            replication,
+            ..ClusterMap::default()
+        };
+        (1..=4).filter(|id| is_awaited(&map, NodeId(*id), |_| votes)).collect()
+    }
+
+    #[test]
+    fn only_a_missing_voter_is_awaited() {
+        assert_eq!(awaited(3, &[[&[1, 2, 3], &[3], &[]]], false), [3]);
+        assert_eq!(awaited(3, &[[&[1, 2], &[], &[]]], false), [3, 4], "not planned yet");
+        assert!(awaited(3, &[[&[1, 2, 4], &[4], &[3]]], false).is_empty(), "a move");
+    }
+
+    /// Symptom: a node that voted everywhere stayed unready, because another new node had died.
+    #[test]
+    fn a_node_with_a_vote_does_not_wait_for_other_new_voters() {
+        assert!(awaited(3, &[[&[1, 2, 3], &[2, 3], &[]]], true).is_empty());
+    }
+
+    /// Symptom: all nodes were unready after a restart with a higher replication.
+    #[test]
+    fn the_old_voters_of_growing_partitions_are_not_awaited() {
+        assert_eq!(
+            awaited(
+                3,
+                &[[&[1, 2, 3], &[2, 3], &[]], [&[2], &[], &[]], [&[3], &[], &[]]],
+                false
+            ),
+            [4]
+        );
     }
 }

@@ -55,7 +55,8 @@ impl NodeBuilder {
 
     /// Starts everything that does not contact other nodes.
     async fn launch(self) -> Result<(Node, Tasks), StartError> {
-        let (env, config, failure) = (self.env, self.config.checked()?, FailureCell::new());
+        let (env, config) = (self.env, self.config.checked()?);
+        let failure = FailureCell::new();
         let opened = open_storage(&env, &config, self.storage, &failure).await?;
         // Most starts have not checked their settings yet.
         let (mut opened, logged_map) = checks::check_or_close(&config, opened).await?;
@@ -104,7 +105,6 @@ impl NodeBuilder {
             directory: Arc::clone(&exchange.directory),
             state_writes,
             snapshots: shared.snapshots.clone(),
-            has_joined: false.into(),
             config,
             clock: Arc::clone(&env.clock),
             mailboxes,

@@ -316,7 +316,7 @@ impl NodeHandle {
                  hung disks; see `kapu status`",
             )
         } else if self.is_joining() {
-            Some("this node is new, and does not vote in all its partitions yet; see `kapu node list`")
+            Some("this node is new, and partitions with too few voters still wait for it; see `kapu status --check`")
         } else {
             let lags = self.0.partitions.iter().any(|view| self.lags(&view.status()));
             lags.then_some("this node must still catch up; see `kapu status`")
