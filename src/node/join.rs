@@ -234,8 +234,8 @@ impl NodeHandle {
     }
 }
 
-/// Whether a partition with keys has too few voters, and waits for `node`. False for a node that is an old voter of such
-/// a partition. Otherwise all nodes would be unready at once while the replication rises.
+/// Whether a partition with keys has too few voters, and waits for `node`. False for an old voter of such a
+/// partition: otherwise all nodes would be unready at once while the replication rises.
 fn is_awaited(map: &ClusterMap, node: NodeId, votes_in: impl Fn(PartitionId) -> bool) -> bool {
     let has_room = |placement: &Placement| placement.voters.len() < map.replication;
     let grows = |placement: &Placement| placement.incoming.len() > placement.outgoing.len();

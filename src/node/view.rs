@@ -268,7 +268,8 @@ impl NodeHandle {
         }
     }
 
-    /// As [`PartitionStatus::is_catching_up`]. After a start, a follower lags until its leader has said what is committed.
+    /// As [`PartitionStatus::is_catching_up`]. After a start, a follower lags until its leader has said what is
+    /// committed.
     fn lags(&self, replica: &PartitionStatus) -> bool {
         let lacks_entries = match self.0.directory.due_entry(replica.partition) {
             Some(due) => replica.last < due,
