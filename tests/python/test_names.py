@@ -80,15 +80,6 @@ def use_names(cluster, old="", new=""):
         node.flags += ["--advertise", by_name(node.address)]
 
 
-def test_in_a_network_of_their_own(tmp_path):
-    mounts = "for name in resolv.conf nsswitch.conf; do mount --bind /dev/null /etc/$name || exit; done"
-    if os.system(f"{' '.join(OWN_NETWORK)} sh -c '{mounts}' 2>/dev/null") != 0:
-        pytest.skip("cannot create a network with its own name server here")
-    # Inside, the user is root, but may not use the temporary folder of the real root.
-    command = [*OWN_NETWORK, sys.executable, "-m", "pytest", f"--basetemp={tmp_path}/inside", f"{__file__}::TestInside"]
-    subprocess.run(command, env=os.environ | {"KAPU_OWN_NAME_SERVER": "1"}, check=True)
-
-
 class TestInside:
     __test__ = IS_INSIDE
 
@@ -156,3 +147,15 @@ class TestInside:
             kapu("backup", tmp_path / "backup", "--endpoints", cluster.addresses[0])
             said = kapu("restore", tmp_path / "backup", "--pause=1s", "--data-dir", tmp_path / "new")
             assert "cannot send to 192.0.2.1:2070" in said
+
+
+# pytest-xdist starts the files with the fewest tests last. As one test, this file would delay the end of the run.
+@pytest.mark.parametrize("name", [name for name in vars(TestInside) if name.startswith("test_")])
+def test_in_a_network_of_their_own(tmp_path, name):
+    mounts = "for name in resolv.conf nsswitch.conf; do mount --bind /dev/null /etc/$name || exit; done"
+    if os.system(f"{' '.join(OWN_NETWORK)} sh -c '{mounts}' 2>/dev/null") != 0:
+        pytest.skip("cannot create a network with its own name server here")
+    # Inside, the user is root, but may not use the temporary folder of the real root.
+    test = f"{__file__}::TestInside::{name}"
+    command = [*OWN_NETWORK, sys.executable, "-m", "pytest", f"--basetemp={tmp_path}/inside", test]
+    subprocess.run(command, env=os.environ | {"KAPU_OWN_NAME_SERVER": "1"}, check=True)
